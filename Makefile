@@ -115,7 +115,7 @@ kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; 
 	$(RUNS)/bin/python -m tests.e2e.harnesses.kill --kills 200
 
 chaos-soak: $(READY) $(RUNS)/.ready  ## random kills, pauses, cuts and restarts of real nodes under load; about 15 minutes
-	$(RUNS)/bin/python -m tests.e2e.harnesses.chaos --nodes 4 --rounds 100
+	$(RUNS)/bin/python -m tests.e2e.harnesses.chaos --nodes 5 --rounds 100
 
 spread-soak: $(READY) $(RUNS)/.ready  ## two million rows on three nodes, then two join, and nodes are killed while shards move; at most half an hour
 	timeout 1800 $(RUNS)/bin/python -m tests.e2e.harnesses.spread --kills 2
@@ -129,7 +129,7 @@ combination-soak: $(READY) $(RUNS)/.ready  ## 20,000 random combinations of SQL'
 plan-soak: $(READY) $(RUNS)/.ready  ## 50,000 random queries with and without the planner's rules and paths, beside PostgreSQL; about half an hour
 	$(RUNS)/bin/python -m tests.plans.compare --count 50000
 
-failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the leading node of three fifty times under writers; about 5 minutes
+failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the controller of three fifty times under writers; about 5 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.failover --kills 50
 
 sim: $(READY)  ## a simulated cluster under faults: every workload, ten seeds

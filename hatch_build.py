@@ -30,18 +30,19 @@ SOURCE: Final = Path("src")
 PACKAGE: Final = "shardforge"
 
 COMPILED: Final = {
-    "": "json_texts keys telemetry",
+    "": "ids json_texts keys telemetry",
     "adapters": "blocking clock",
-    "node": "replica_reads",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
     "scheduler": "keytables sliced slices yielding",
-    "server": "begun formats sessions statement_log steps",
+    "server": "begun formats sessions statement_log",
     "server.peer": "frames incoming outgoing unanswered",
-    "server.pgwire": (
-        "backend connection control conversation extended flow frontend journal output remote "
-        "remote_statements row_writer rows statement_timer upstream"
+    "server.pgwire": "backend connection conversation extended flow frontend output row_writer rows statement_timer",
+    "shard": (
+        "access application consensus flushing lease log machine member peers proposals reader replica router turns "
+        "waiting weights"
     ),
-    "shard": "application consensus flushing log machine member peers pending proposals replica router turns weights",
+    "shard.leader": "commits endings garbage inbox leader load locking locks marks reads resolution service validation",
+    "shard.oracle": "authority client timestamps",
     "sql.bulk": "framing",
     "sql.catalog": "following store tablelocks",
     "sql.execute": (
@@ -53,9 +54,8 @@ COMPILED: Final = {
     "sql.execute.constraints": "basic",
     "sql.execute.dml": "encoded rowwriter triggers",
     "sql.execute.fastpath": "at_once onerow parameters",
-    "sql.functions": "context draws",
+    "sql.functions": "context",
     "sql.functions.json": "writers",
-    "sql.remote": "catalog numbers paged_scan scope service session transaction",
     "sql.routines": "assignment calls conversion fragments frame statements triggers",
     "sql.session": "instance names outcome process session state",
     "sql.session.commands": "dispatch",
@@ -69,10 +69,10 @@ COMPILED: Final = {
     "storage.rows": "fields packing rowcodec",
     "storage.wal": "format index log",
     "txn": (
-        "commit commit_part conditional_locks coordinator deadlock followed following garbage lease locks newest "
-        "oracle participant point_reads replica_store resolution rows scan snapshots spans standby timestamps "
-        "transaction waits writes"
+        "commit conditional_locks coordinator membership newest point_reads row_locks rows scan snapshots spans "
+        "transaction writes"
     ),
+    "txn.past": "store",
 }
 """What is compiled, by package: where the time of point reads and small writes goes."""
 
@@ -91,7 +91,6 @@ INTERPRETED: Final = {
     "sql.session.scripts": "asynchronous generators",
     "sql.session.plan_cache.statements": "mypyc crashes on it",
     "storage.rows.valuecodec": "functions as class attributes",
-    "txn.reads": "asynchronous generators",
 }
 """Hot modules that mypyc (2.4) does not take, and why."""
 

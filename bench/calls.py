@@ -10,58 +10,48 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import random
 import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable
-from types import SimpleNamespace
-from typing import Any, cast
 
 import uvloop
 
-from shardforge.adapters.clock import SystemClock
-from shardforge.ids import INFINITY, NodeId, ShardId
-from shardforge.server.peer.network import PeerNetwork
-from shardforge.shard.descriptor import ShardDescriptor, Span
-from shardforge.shard.remote import calls
-from shardforge.shard.remote.calls import Answer, Call
-from shardforge.shard.remote.replica import Neighbours, RemoteReplica
-from shardforge.shard.remote.service import ShardService
+from shardforge.cluster.members import member_key
+from shardforge.config import load
+from shardforge.ids import INFINITY, NodeId
+from shardforge.node import Node
+from shardforge.shard.leader.messages import ReadKeys
 
-ASKER, ANSWERER = NodeId(1), NodeId(2)
-SHARD = ShardDescriptor(ShardId(1), Span(b"", b"s"), 1)
-SERVING_TERM, INDEX = 1, 1
+ANSWERER = NodeId(1)
+KEY = member_key(ANSWERER)
+"""A row of the meta shard, which no load draws to the node that asks."""
+FLAGS = {("cluster", "bind_address"): "127.0.0.1:0", ("storage", "engine"): "memory", ("replication", "factor"): 1}
 BODY = bytes(60)
 ROUNDS = 3
 
 
 async def answer() -> None:
     """The node that answers: prints its port, and ends with its input."""
-    network = PeerNetwork(ANSWERER, "bench", random.Random(2))
+    node = Node(load(flags=FLAGS))
+    await node.start()
+    assert node.peering is not None, "started"
+    network = node.peering.network
     network.serve("echo", lambda _, body: body)
     network.serve("processor time", lambda _node, _body: repr(time.process_time()).encode())
-    state = SimpleNamespace(serving_term=SERVING_TERM, index=INDEX)
-    replica = SimpleNamespace(failure=None, engine=None, state=state, descriptor=SHARD, cache={b"k": (1, BODY)})
-    host = SimpleNamespace(find=lambda _: replica)
-    ShardService(cast("Any", host), network, cast("Any", None), cast("Any", None))
-    server = await asyncio.get_running_loop().create_server(network.accept, "127.0.0.1", 0)
-    print(server.sockets[0].getsockname()[1], flush=True)
+    print(node.address[1], flush=True)
     await asyncio.get_running_loop().run_in_executor(None, sys.stdin.read)
+    await node.stop()
 
 
 async def ask(port: int, options: argparse.Namespace) -> None:
     """The node that asks, and prints the figures."""
-    network = PeerNetwork(ASKER, "bench", random.Random(1))
-    network.set_address(ANSWERER, f"127.0.0.1:{port}")
-
-    async def ask_shard(node: NodeId, call: Call) -> Answer:
-        return calls.decode_answer(await network.call(node, calls.METHOD, calls.encode(call)))
-
-    shard = RemoteReplica(
-        SHARD, Neighbours(SERVING_TERM, ask_shard, lambda _: [ANSWERER], SystemClock(), lambda _: None)
-    )
-    shard.index = INDEX
+    node = Node(load(flags=FLAGS), seeds=[f"127.0.0.1:{port}"])
+    await node.start()
+    await node.sessions.serving()
+    assert node.services is not None, "started"
+    access = node.services.access
+    network = access.network
 
     async def processor_times() -> tuple[float, float]:
         return time.process_time(), float(await network.call(ANSWERER, "processor time", b""))
@@ -79,13 +69,13 @@ async def ask(port: int, options: argparse.Namespace) -> None:
 
     kinds: dict[str, Callable[[], Awaitable[object]]] = {
         "a call": lambda: network.call(ANSWERER, "echo", BODY),
-        "a read of one key": lambda: shard.read((b"k",), INFINITY),
+        "a read of one key": lambda: access.ask_at(KEY, ReadKeys((KEY,), INFINITY)),
     }
     for name, once in kinds.items():
         for under_way in map(int, options.under_way.split(",")):
             here, there = min([await measure(once, under_way) for _ in range(ROUNDS)], key=sum)
             print(f"{name}, {under_way:3} under way: asker {here:5.1f} us, answerer {there:5.1f} us", flush=True)
-    await network.close()
+    await node.stop()
 
 
 def main() -> None:

@@ -5,7 +5,7 @@
 pgbench's simple-update and TPC-B, then puts and linearizable gets of single keys (at 1, 8 and 64 clients), and the
 processor time that each member of a cluster, and pgbench, takes for one transaction. What is not installed is left out,
 and said.
-`--profile` ends with where ShardForge's time goes at 32 clients: threads, and functions of the leading node (py-spy).
+`--profile` ends with where ShardForge's time goes at 32 clients: threads, and functions of the first node (py-spy).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a pgbench transaction costs each of several nodes, when its client is connected to one that leads or to another.
+"""What a pgbench transaction costs each of several nodes, when its client is at the shard's leader or at another.
 
     python -m bench.cpu_per_node [--workload simple-update,tpc-b] [--nodes 3] [--clients 12] [--count 1200]
         [--at leader,others] [--rounds 3]
@@ -75,8 +75,8 @@ class Member:
         return time.thread_time(), resource.getrusage(resource.RUSAGE_THREAD).ru_stime
 
     async def execute(self, texts: Sequence[str]) -> None:
-        """Run statements where the node leads."""
-        assert self.node.instance is not None, "it leads"
+        """Run statements."""
+        assert self.node.instance is not None, "it serves"
         session = Session(self.node.instance, user="shardforge", database="shardforge")
         for text in texts:
             await session.execute(text)
@@ -85,9 +85,7 @@ class Member:
     async def clients(self, workload: str, count: int, seed: int) -> list[Client]:
         """Clients of this node that are ready."""
         script = [Statement(n, text, "prepared") for n, text in enumerate(WORKLOADS[workload])]
-        assert self.node.server is not None, "running"
-        forwarding = self.node.server.forwarding
-        made = [Client(self.node, script, ACCOUNTS, seed + number, forwarding) for number in range(count)]
+        made = [Client(self.node, script, ACCOUNTS, seed + number) for number in range(count)]
         for client in made:
             await client.log_in()
         return made
@@ -116,7 +114,8 @@ def measure(
     members: Sequence[Member], workload: str, at: str, options: argparse.Namespace
 ) -> list[tuple[float, float]]:
     """Microseconds of each node's thread for a transaction, in the round in which all together took least."""
-    used = members[:1] if at == "leader" or len(members) == 1 else members[1:]
+    leaders = [one for one in members if one.node.host and any(r.id and r.is_leader for r in one.node.host.replicas)]
+    used = leaders if at == "leader" or len(members) == 1 else [one for one in members if one not in leaders]
     each = options.clients // len(used)
     count = options.count // options.clients
     clients = [(one, one.do(one.clients(workload, each, 1000 * place))) for place, one in enumerate(used)]

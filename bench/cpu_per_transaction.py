@@ -30,7 +30,6 @@ from shardforge.node import Node
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler
 from shardforge.server.pgwire.connection import Connection
-from shardforge.server.pgwire.forwarding import Forwarding
 from shardforge.sql.session.session import Session
 
 SCALE = 5
@@ -107,9 +106,7 @@ class Statement:
 class Client(asyncio.Transport):
     """One client of a node: sends the next statement when it has been told that the last one is done."""
 
-    def __init__(
-        self, node: Node, script: list[Statement], accounts: int, seed: int, forwarding: Forwarding | None = None
-    ) -> None:
+    def __init__(self, node: Node, script: list[Statement], accounts: int, seed: int) -> None:
         super().__init__()
         self._accounts = accounts
         self._script = script
@@ -118,7 +115,7 @@ class Client(asyncio.Transport):
         self._loop = asyncio.get_running_loop()
         self._done: asyncio.Future[None] | None = None
         self._sent: list[bytes] = []
-        self.connection = Connection(node.sessions, set(), forwarding=forwarding)
+        self.connection = Connection(node.sessions, set())
         self.connection.connection_made(self)
 
     async def log_in(self) -> None:

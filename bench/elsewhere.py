@@ -2,9 +2,9 @@
 
     python -m bench.elsewhere [--rows 100000] [--rounds 5]
 
-Four nodes with defaults; the shard with the rows is moved off the leading node. Two conditions that one row in a
+Four nodes with defaults; the shard with the rows is moved off the client's node. Two conditions that one row in a
 thousand passes: a comparison, which the shard's node evaluates, and a cast to text, for which all rows are sent.
-Printed are the median time of a count, and the processor time that it takes of the leading node and of the others.
+Printed are the median time of a count, and the processor time that it takes of the client's node and of the others.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def _whole(status: dict[str, Any]) -> bool:
 
 
 def _move(nodes: list[Running]) -> None:
-    """Have another node than the serving one lead the shard."""
+    """Have another node than the client's, which is the controller, lead the shard."""
     status = status_of(nodes[0])
     [shard] = [one for one in status["shards"] if one["id"] == SHARD]
     serving = status["serving_node"]
@@ -97,13 +97,13 @@ def _compare(nodes: list[Running], options: argparse.Namespace) -> None:
         [_counted(nodes, serving - 1, condition, options.rows) for condition in CONDITIONS.values()]
         for _ in range(options.rounds)
     ]
-    for at, name in enumerate(("ms", "CPU ms of the leading node", "CPU ms of the others")):
+    for at, name in enumerate(("ms", "CPU ms of the client's node", "CPU ms of the others")):
         report.rounds(name, [[figures[at] for figures in one] for one in rounds])
     report.save()
 
 
 def _counted(nodes: list[Running], serving: int, condition: str, rows: int) -> list[float]:
-    """Milliseconds of a count, of the leading node's processor time and of the other nodes'."""
+    """Milliseconds of a count, of the client's node's processor time and of the other nodes'."""
     before = [node.cpu_seconds() for node in nodes]
     with psycopg.connect(nodes[serving].dsn, autocommit=True) as connection:
         began = time.perf_counter()

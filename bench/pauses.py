@@ -223,7 +223,7 @@ class Nodes:
         process.terminate()
         process.join()
         self._made -= set(long.spoils)
-        names = ("leading node", "follower", "client's node") if self._three else ("",)
+        names = ("leader", "follower", "client's node") if self._three else ("",)
         waited = {name: observer.longest() for name, observer in zip(names, self._observers, strict=True)}
         if None in waited.values() or ended == "silent":
             self.stop(kill=True)

@@ -1,5 +1,5 @@
 """Where the time goes under load: each process's processor time for one transaction, by thread, and then the shares of
-packages and functions in the leading node's main thread, as py-spy samples it."""
+packages and functions in the first node's main thread, as py-spy samples it."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _threads(cluster: Three, seconds: int, report: Report) -> None:
     each = 1e6 / (found * seconds)
     report.figures(f"simple-update, {CLIENTS} clients, tx/s", [found])
     for number, (old, new) in enumerate(zip(before, after, strict=True)):
-        name = f"follower {number}" if number else "leading node"
+        name = f"follower {number}" if number else "first node"
         report.figures(f"{name}, main thread, us/tx", [(new[0] - old[0]) * each])
         report.figures(f"{name}, other threads, us/tx", [(new[1] - old[1]) * each])
     report.figures("pgbench, us/tx", [client * each])

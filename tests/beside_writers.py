@@ -12,6 +12,7 @@ import pytest
 from shardforge.node import Node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.ddl.backfill import rewrite
 from shardforge.sql.ddl.backfill.by_rows import row_writer
 from shardforge.sql.ddl.backfill.writer import BulkWriter
@@ -138,7 +139,7 @@ async def nothing_is_left(node: Node, session: Session, begun: list[Table]) -> N
     await nothing_is_held(node)
     table = await described(session)
     assert table.storage_id not in [one.storage_id for one in begun]
-    while await node.instance.catalog.purge_dropped():
+    while await Purger(node.instance.catalog, node.instance.store).purge():
         pass
     for one in begun:
         assert not any(await stored(node, one))

@@ -16,7 +16,6 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl import execute_ddl
 from shardforge.sql.execute.constraints.deferral import Deferral
-from shardforge.sql.functions.draws import Draws
 from shardforge.sql.parse import parse
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.settings.values import Settings
@@ -60,7 +59,7 @@ class Bench:
         self.access = None
         self.password_encryption = "scram-sha-256"
         self.settings = Settings()
-        self.sequences = SequenceState(self.settings, Draws(), self)
+        self.sequences = SequenceState(self.settings, self)
         self.lock_owner = LockOwner(session_id)
         self.workers = self.renewer = None
         self.statement_us = 0
@@ -77,8 +76,8 @@ class Bench:
     def find(self, oid: int) -> Any:
         return self.catalog.sequence_by_id(oid)
 
-    async def locked(self, oid: int, use: Any) -> None:
-        await use(self.find(oid))
+    async def locked(self, oid: int, use: Any) -> Any:
+        return await use(self.find(oid))
 
     def as_owner(self, table: Any) -> AbstractContextManager[None]:
         return nullcontext()  # there is one role
@@ -96,11 +95,12 @@ class Bench:
     async def end(self, *, commit: bool = True) -> None:
         transaction, self.transaction, self.in_block = self.transaction, None, False
         if commit:
+            logged = await self.store.publisher.log(transaction, self.catalog)
             await transaction.commit()
-            self.catalog = self.store.publish(self.catalog)
+            self.store.publisher.committed(logged, transaction, awaited=False)
         else:
             await transaction.rollback()
-            self.catalog = self.store.current(self.database)
+        self.catalog = self.store.current(self.database)
         self.store.locks.release_all(self.lock_owner)
 
     async def run(self, text: str) -> str:
@@ -136,7 +136,9 @@ def on_bench(test: Callable[[Bench], Awaitable[None]]) -> None:
     async def run() -> None:
         store = await open_store(None, Config(), SystemClock(), Inline())
         try:
-            await test(Bench(await CatalogStore.open(store, virtual_tables())))
+            bench = Bench(await CatalogStore.open(store, virtual_tables()))
+            bench.base = store
+            await test(bench)
         finally:
             await store.close()
 

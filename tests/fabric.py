@@ -72,6 +72,8 @@ class LocalNetwork:
         to = self._fabric.reach(self._node, node)
         if to is None:
             raise NetworkError(f"node {node} cannot be reached", "08006")
+        if method not in to._answer:
+            raise NetworkError(f"node {node} does not know {method}", "57P03")
         answer = to._answer[method](self._node, body)
         if isinstance(answer, bytes):
             return answer
@@ -87,10 +89,6 @@ class LocalNetwork:
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Who takes frames."""
         self._take = handler
-
-    def has_older_nodes(self) -> bool:
-        """All nodes are of one version."""
-        return False
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Connections do not break."""

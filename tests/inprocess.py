@@ -13,11 +13,11 @@ from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.scheduler.yielding import preemptible
+from shardforge.shard.leader.watches import Subscriber
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.session.session import Session
-from shardforge.sql.statistics.changes import ChangeCounts
 from shardforge.sql.types.registry import format_type, output_function
-from shardforge.txn.coordinator import CommitListener, Coordinator
+from shardforge.txn.coordinator import Coordinator
 
 MEMORY = replace(
     Config(),
@@ -44,9 +44,10 @@ def session_of(node: Node, *, database: str = "shardforge") -> Session:
     return Session(node.instance, user="shardforge", database=database)
 
 
-def open_feeds(coordinator: Coordinator) -> list[CommitListener]:
-    """Who follows the commits, but for the counts of changes, which always do."""
-    return [feed for feed in coordinator.feeds if not isinstance(feed, ChangeCounts)]
+def open_feeds(coordinator: Coordinator) -> list[Subscriber]:
+    """The subscribers to commits in this process."""
+    assert coordinator.watches is not None, "a member"
+    return list(coordinator.watches.subscribers.values())
 
 
 async def run(session: Session, sql: str, params: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:

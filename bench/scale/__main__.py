@@ -1,15 +1,20 @@
 """The capacity of clusters of several shapes, each beside one node with one shard in the same run.
 
-    python -m bench.scale [--clusters 1:16,3:1,1x4:16,8:16] [--loads read,update,transfer,tenant] [--rounds 3]
+    python -m bench.scale [--clusters 1:16,3:1,1x4:16,8:16,16:32] [--loads read,update,transfer,tenant] [--rounds 3]
+    python -m bench.scale --clusters 8:16,8:auto [--grow-seconds 300]
 
 A shape is MACHINES:SHARDS or MACHINESxPROCESSES:SHARDS. The busiest process limits a cluster, so its capacity is the
 transactions divided by that process's processor time. Processes that share a core cost more than they would alone, so
 the figures of many nodes are too low. The busiest one's share of all work does not depend on that.
+
+With SHARDS "auto" a cluster begins with one shard, and has the first load of its tables for --grow-seconds before it is
+measured. Shapes after the one that --beside names are also compared with that one.
 """
 
 from __future__ import annotations
 
 import argparse
+import time
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -18,6 +23,7 @@ from bench.report import Report
 from bench.scale.clusters import Cluster, Shape, started
 
 HERE = Path(__file__).parent
+GROW_STEP_SECONDS = 30
 
 
 class Load(NamedTuple):
@@ -35,33 +41,54 @@ LOADS = {
 }
 
 
-def compare(report: Report, name: str, load: str, clusters: tuple[Cluster, Cluster], rounds: int) -> None:
-    """Add one load to the report: on the lone node and on the cluster, in turn."""
-    script, transactions = HERE / f"{load}.sql", LOADS[load].transactions
+def grow(cluster: Cluster, load: str, seconds: int) -> None:
+    """Keep a cluster under load, and show how it spreads."""
+    for begun in range(0, seconds, GROW_STEP_SECONDS):
+        step = min(GROW_STEP_SECONDS, seconds - begun)
+        cluster.run_for(HERE / f"{load}.sql", step)
+        print(f"  after {begun + step} s of {load}, the nodes lead {cluster.places()[1]}", flush=True)
+
+
+def compare(report: Report, name: str, load: str, clusters: tuple[Cluster, Cluster], args: argparse.Namespace) -> float:
+    """Add one load to the report: on the lone node and on the cluster, in turn. Returns the ratio of capacities."""
+    script, transactions = HERE / f"{load}.sql", round(LOADS[load].transactions * args.length)
     for cluster in clusters:
         cluster.run(script, transactions // 4)
-    costs = [[cluster.cost(script, transactions) for cluster in clusters] for _ in range(rounds)]
+    costs = [[cluster.cost(script, transactions) for cluster in clusters] for _ in range(args.rounds)]
     report.rounds(f"{name} {load}, a second", [[1 / cost.busiest for cost in pair] for pair in costs])
     if clusters[1].shape[:2] != (1, 1):
-        report.note("  the busiest one's share", round(median(cost.busiest / cost.total for _, cost in costs), 2))
+        share = median(cost.busiest / cost.total for _, cost in costs)
+        report.note(f"  {name} {load}, the busiest one's share", round(share, 3))
+        report.note(f"  {name} {load}, replicas and leaders of each node", clusters[1].places())
+    return median(lone.busiest / cost.busiest for lone, cost in costs)
 
 
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--clusters", default="1:16,3:1,1x4:16,8:16")
+    parser.add_argument("--clusters", default="1:16,3:1,1x4:16,8:16,16:32")
     parser.add_argument("--loads", default=",".join(LOADS))
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--length", type=float, default=1, help="a factor for the transactions of a round")
+    parser.add_argument("--beside", default="8:16")
+    parser.add_argument("--grow-seconds", type=int, default=300)
     args = parser.parse_args()
     loads = args.loads.split(",")
     report = Report("scale", ["1:1", "cluster"])
+    ratios: dict[tuple[str, str], float] = {}
     for schema in dict.fromkeys(LOADS[load].schema for load in loads):
+        script, its_loads = HERE / f"{schema}.sql", [load for load in loads if LOADS[load].schema == schema]
         for name in args.clusters.split(","):
-            script = HERE / f"{schema}.sql"
+            begun = time.monotonic()
             with started(Shape(1, 1, 1), script) as lone, started(Shape.parse(name), script) as cluster:
-                for load in (load for load in loads if LOADS[load].schema == schema):
-                    compare(report, name, load, (lone, cluster), args.rounds)
-    report.save()
+                print(f"{name} has its {schema} after {time.monotonic() - begun:.0f} s", flush=True)
+                if not cluster.shape.shards:
+                    grow(cluster, its_loads[0], args.grow_seconds)
+                for load in its_loads:
+                    ratio = ratios[name, load] = compare(report, name, load, (lone, cluster), args)
+                    if name != args.beside and (other := ratios.get((args.beside, load))):
+                        report.note(f"  {name} {load}, beside {args.beside}", round(ratio / other, 2))
+                    report.save()
 
 
 if __name__ == "__main__":

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -14,21 +16,23 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from bench.clusters import status_of
 from bench.servers import Running, start_shardforge
+from shardforge.cli.cluster import ask_status
 
 CLIENTS_OF_A_PROCESS = 32
-STILL_SECONDS = 3
-"""Shards count as settled when they have stayed in their places for so long."""
+STILL_SECONDS = 4
+"""Shards count as settled when they have stayed in their places for so long: longer than a round of balancing."""
+UNEVEN_LOOKS = 4
+"""Shards that stay uneven for so many looks are measured as they are."""
 LOOKS_MAX = 80
 SECONDS_MAX = 600
 
 _SETTINGS = {
     "SHARDFORGE_SQL_MAX_CONNECTIONS": "1000",
-    "SHARDFORGE_SHARDING_REST_SEC": "2",
     # Processes that share a core miss heartbeats which they would not miss on a core of their own.
     "SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "2000",
 }
+_SPREAD_BY_HAND = {"SHARDFORGE_SHARDING_REST_SEC": "2"}
 
 
 class Shape(NamedTuple):
@@ -37,13 +41,14 @@ class Shape(NamedTuple):
     machines: int
     processes: int
     shards: int
+    """0: it begins with one, and splits and spreads it by itself."""
 
     @classmethod
     def parse(cls, text: str) -> Shape:
-        """From MACHINES:SHARDS or MACHINESxPROCESSES:SHARDS."""
+        """From MACHINES:SHARDS or MACHINESxPROCESSES:SHARDS. SHARDS may be "auto"."""
         nodes, shards = text.split(":")
         machines, _, processes = nodes.partition("x")
-        return cls(int(machines), int(processes or 1), int(shards))
+        return cls(int(machines), int(processes or 1), 0 if shards == "auto" else int(shards))
 
 
 class Cost(NamedTuple):
@@ -64,53 +69,81 @@ class Cluster:
     def add_machine(self) -> None:
         """Start one more."""
         settings = _SETTINGS | {"SHARDFORGE_CLUSTER_PROCESSES": str(self.shape.processes)}
+        settings |= _SPREAD_BY_HAND if self.shape.shards else {}
         joins = [f"127.0.0.1:{first.port}" for first in self.machines[:1]]
         self.machines.append(start_shardforge(settings=settings, joins=joins))
 
-    def spread(self) -> None:
-        """Split the largest shards until there are as many as the shape has, and scatter them."""
+    def split(self) -> None:
+        """Split the largest shards until there are as many as the shape has."""
         for _ in range(LOOKS_MAX):
-            shards = sorted(self._settled(), key=lambda shard: -shard["bytes"])
+            shards = sorted(_of_rows(self._status()), key=lambda shard: -shard["bytes"])
             if len(shards) >= self.shape.shards:
-                self._ask("scatter")
-                self._settled()
                 return
             for shard in shards[: self.shape.shards - len(shards)]:
-                self._ask("split", "--shard", str(shard["id"]))  # one that is busy refuses, and is asked again
+                for _ in range(LOOKS_MAX):  # one that is busy refuses; to skip it would leave the sizes uneven
+                    if self._ask("split", "--shard", str(shard["id"])):
+                        break
         sys.exit(f"{self.shape.shards} shards could not be made")
 
-    def _ask(self, *words: str) -> None:
-        command = [sys.executable, "-m", "shardforge", "shard", *words, "--host", f"127.0.0.1:{self.machines[0].port}"]
-        subprocess.run(command, capture_output=True, check=False, timeout=SECONDS_MAX)
+    def spread(self) -> None:
+        """Wait until replicas and leaders are spread over the nodes."""
+        self.settle()
+        for _ in range(UNEVEN_LOOKS):
+            if all(max(counts) - min(counts) <= 1 for counts in self.places()):
+                return
+            self._ask("scatter")
+            self.settle()
 
-    def _settled(self) -> list[dict[str, Any]]:
-        """The shards of rows, once they are replicated and stay where they are."""
-        before = None
+    def places(self) -> tuple[list[int], list[int]]:
+        """How many shards of rows each node holds, and how many it leads."""
+        status = self._status()
+        held = Counter(node for shard in _of_rows(status) for node in shard["voters"])
+        led = Counter(shard["leader"] for shard in _of_rows(status))
+        return [held[node["id"]] for node in status["nodes"]], [led[node["id"]] for node in status["nodes"]]
+
+    def _status(self) -> dict[str, Any]:
+        return ask_status(f"127.0.0.1:{self.machines[0].port}")
+
+    def _ask(self, *words: str) -> bool:
+        command = [sys.executable, "-m", "shardforge", "shard", *words, "--host", f"127.0.0.1:{self.machines[0].port}"]
+        return not subprocess.run(command, capture_output=True, check=False, timeout=SECONDS_MAX).returncode
+
+    def settle(self) -> None:
+        """Wait until all processes run, and the shards are replicated and stay where they are."""
+        before, processes = None, self.shape.machines * self.shape.processes
         for _ in range(LOOKS_MAX):
-            status = status_of(self.machines[0])
-            places = [(shard["id"], shard["leader"], shard["voters"]) for shard in status["shards"]]
-            if self.shape[:2] == (1, 1) or (places == before and not status["under_replicated_shards"]):
-                return [shard for shard in status["shards"] if shard["id"]]
+            status = self._status()
+            places = [(shard["id"], shard["leader"], shard["voters"], shard["learners"]) for shard in status["shards"]]
+            whole = sum(node["alive"] for node in status["nodes"]) == processes
+            if processes == 1 or (places == before and whole and not status["under_replicated_shards"]):
+                return
             before = places
             time.sleep(STILL_SECONDS)
         sys.exit("the shards did not settle")
 
     def run(self, script: Path, transactions: int) -> int:
         """Run about so many transactions of a pgbench script; how many they were."""
-        clients = CLIENTS_OF_A_PROCESS * self.shape.processes
-        each = max(transactions // (clients * len(self.machines)), 1)
-        command = ["pgbench", "-n", "-M", "prepared", "-c", str(clients), "-t", str(each), "-f", str(script)]
+        clients = CLIENTS_OF_A_PROCESS * self.shape.processes * len(self.machines)
+        return self._pgbench(script, "-t", str(max(transactions // clients, 1)))
 
-        def load(machine: Running) -> None:
+    def run_for(self, script: Path, seconds: int) -> int:
+        """Run a pgbench script for so long; the number of transactions."""
+        return self._pgbench(script, "-T", str(seconds))
+
+    def _pgbench(self, script: Path, *limit: str) -> int:
+        clients = CLIENTS_OF_A_PROCESS * self.shape.processes
+        command = ["pgbench", "-n", "-M", "prepared", "-c", str(clients), *limit, "-f", str(script)]
+
+        def load(machine: Running) -> int:
             done = subprocess.run(
                 [*command, machine.dsn], capture_output=True, text=True, check=False, timeout=SECONDS_MAX
             )
             if done.returncode or "failed transactions: 0 " not in done.stdout:
                 sys.exit(f"{script.name}: {done.stderr[-400:] or done.stdout[-400:]}")
+            return int(re.findall(r"actually processed: (\d+)", done.stdout)[0])
 
         with ThreadPoolExecutor(len(self.machines)) as pool:
-            list(pool.map(load, self.machines))
-        return each * clients * len(self.machines)
+            return sum(pool.map(load, self.machines))
 
     def cost(self, script: Path, transactions: int) -> Cost:
         """Run transactions, and count the processor time of each process."""
@@ -123,6 +156,10 @@ class Cluster:
         return {pid: spent for machine in self.machines for pid, spent in machine.cpu_seconds_by_pid().items()}
 
 
+def _of_rows(status: dict[str, Any]) -> list[dict[str, Any]]:
+    return [shard for shard in status["shards"] if shard["id"]]
+
+
 @contextmanager
 def started(shape: Shape, schema: Path) -> Iterator[Cluster]:
     """A cluster with the tables and rows of a script."""
@@ -132,10 +169,13 @@ def started(shape: Shape, schema: Path) -> Iterator[Cluster]:
         with psycopg.connect(cluster.machines[0].dsn, autocommit=True) as connection:
             for statement in schema.read_bytes().split(b";\n"):
                 connection.execute(statement)
+        cluster.split()  # before the others join, so that each replica is copied only once
         for _ in range(shape.machines - 1):
             cluster.add_machine()
         cluster.spread()
         yield cluster
     finally:
-        for machine in reversed(cluster.machines):
+        for machine in cluster.machines:
+            machine.process.kill()  # a node that stops would hand its shards to one that is about to
+        for machine in cluster.machines:
             machine.stop()

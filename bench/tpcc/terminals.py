@@ -44,7 +44,7 @@ class Load:
     isolation: str = "read_committed"
     seed: int = 1
     survives: bool = False
-    """Whether it is no error that the leading node is lost: a terminal connects again, and goes on."""
+    """Whether it is no error that a node is lost: a terminal connects again, and goes on."""
 
 
 async def run(connect: Connect, scale: Scale, load: Load, last_constant: int) -> Results:

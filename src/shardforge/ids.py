@@ -4,7 +4,7 @@ A *node* is one running server. A *shard* is a half-open span of the key space w
 a *replica* is a shard's copy on a node. No other words (range, region, tablet) name these.
 """
 
-from typing import NewType
+from typing import Final, NewType
 
 NodeId = NewType("NodeId", int)
 """A node of the cluster; 1 or more, never reused."""
@@ -16,7 +16,7 @@ TableId = NewType("TableId", int)
 """A relation (table, index, sequence, view) of the catalog; equals its PostgreSQL oid."""
 
 TxnId = NewType("TxnId", int)
-"""A transaction, unique in the cluster: node id in the high 16 bits, a counter below."""
+"""A transaction, unique in the cluster: its process's start number in the high bits, a counter below."""
 
 Timestamp = NewType("Timestamp", int)
 """A point in commit order, drawn from the oracle; 1 or more. 0 is before everything."""
@@ -24,3 +24,22 @@ Timestamp = NewType("Timestamp", int)
 META_SHARD = ShardId(0)
 INFINITY = Timestamp(2**63 - 1)
 """The read timestamp of a read without a timestamp: it sees the newest committed version."""
+
+SESSIONS_PER_NODE = 1 << 16
+SESSION_NODES = 1 << 14
+"""A session's process id has 31 bits: a counter, its node, and whether it reads the past."""
+
+
+def node_of_session(process_id: int) -> NodeId:
+    """The node that a session lives on."""
+    return NodeId(process_id // SESSIONS_PER_NODE % SESSION_NODES + 1)
+
+
+COUNTER_BITS: Final = 42
+STARTS_MAX: Final = (1 << 20) - 1
+"""Start numbers begin at 1 again after this one, so that a transaction's id stays a small integer in compiled code."""
+
+
+def start_of(txn: int) -> int:
+    """The start number of the process that runs a transaction."""
+    return txn >> COUNTER_BITS

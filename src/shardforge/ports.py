@@ -26,6 +26,10 @@ class Clock(Protocol):
         """Microseconds since 1970-01-01 UTC; for people and now(), never for ordering."""
         ...
 
+    def busy_ns(self) -> tuple[int, int]:
+        """The nanoseconds for which the calling thread has run, and those for which it has waited for a core."""
+        ...
+
     async def sleep(self, seconds: float) -> None:
         """Return after `seconds` of monotonic time."""
         ...
@@ -93,10 +97,6 @@ class Network(Protocol):
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Set the handler for the frames that arrive."""
-        ...
-
-    def has_older_nodes(self) -> bool:
-        """Whether a node spoke an older version of the protocol when it was last reached."""
         ...
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:

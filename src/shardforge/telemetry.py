@@ -5,7 +5,7 @@ Units are in the names; histograms are of seconds, cumulative on export as Prome
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -85,12 +85,19 @@ class Telemetry:
     transactions_committed_total: int = 0
     transactions_rolled_back_total: int = 0
     transactions_replayed_total: int = 0
-    """Replays that were begun after the loss of a leader."""
     transactions_lost_total: int = 0
-    """Transactions that could not be replayed, or whose replay gave other answers."""
+    """Both stay 0, as no transaction is replayed. They are kept for the dashboards that show them."""
     committed_in: dict[str, int] = field(default_factory=dict)
     """By database."""
     rolled_back_in: dict[str, int] = field(default_factory=dict)
+    on_connections: Callable[[int], None] | None = None
+    """Told the number of sessions whenever it changes."""
+
+    def count_connections(self, change: int) -> None:
+        """Sessions begin or end."""
+        self.connections += change
+        if self.on_connections is not None:
+            self.on_connections(self.connections)
 
     def columnar_refused(self, reason: str) -> None:
         """Rows answer a large query."""

@@ -151,7 +151,7 @@ class ClusterProcesses:
             time.sleep(0.1)
 
     def serving(self) -> int:
-        """The number of the leading node now."""
+        """The number of the controller now."""
         return int(self.settle()["serving_node"])
 
     def kill(self) -> None:

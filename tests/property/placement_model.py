@@ -11,12 +11,12 @@ from collections.abc import Collection, Iterable
 from random import Random
 
 from shardforge.cluster.goal import next_step, nodes_of
-from shardforge.cluster.leaders import weight
 from shardforge.cluster.liveness import Sight
 from shardforge.cluster.members import ACTIVE, DRAINING, LEFT, Member, odd
 from shardforge.cluster.placement import Move, ShardState, View, choose
 from shardforge.cluster.plan import History, Plan, Settings, plan_of
 from shardforge.cluster.rebalance import MIB, Balance, due_shares, will_hold
+from shardforge.cluster.work import weights
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.confchange import Configuration, apply, leave_joint, restore
 from shardforge.raft.messages import ConfState
@@ -68,7 +68,6 @@ class Model:
         self.history = History(REST_SECONDS)
         self.settings = Settings(Balance(THRESHOLD), moves_max, transfers_max=64)
         self.score = Score()
-        self.prefer: NodeId | None = None
         self._caught_up: dict[tuple[ShardId, NodeId], float] = {}
         self._left_by: dict[ShardId, set[NodeId]] = {}
         for _ in range(nodes):
@@ -148,7 +147,7 @@ class Model:
         """One plan, and what comes of it."""
         view = self.view()
         shards = list(self.shards.values())
-        plan = plan_of(view, shards, self.history, self.settings, self.now, prefer=self.prefer, balancing=balancing)
+        plan = plan_of(view, shards, self.history, self.settings, self.now, balancing=balancing)
         assert len(plan.moves) <= self.settings.moves_max
         for move in plan.moves:
             self._note(move)
@@ -233,8 +232,8 @@ class Model:
             plan = self.round()
             joint = any(s.members.voters_outgoing for s in self.shards.values())
             busy = plan.goals or plan.transfers or joint or self.history.resting()
-            quiet = 0 if busy or self.history.resting_leaders() else quiet + 1
-            if quiet > 1:
+            quiet = 0 if busy else quiet + 1
+            if quiet > REST_SECONDS + 1:
                 return count
         raise AssertionError(f"no end after {rounds_max} rounds: {self.score.moves} moves")
 
@@ -282,10 +281,11 @@ class Model:
 
     def led(self) -> dict[NodeId, float]:
         """What each node's leaderships weigh."""
+        weight = weights(list(self.shards.values()))
         loads = dict.fromkeys(self.able(), 0.0)
         for shard in self.shards.values():
             assert shard.leader is not None, "somebody leads"
-            loads[shard.leader] += weight(shard)
+            loads[shard.leader] += weight[shard.id]
         return loads
 
 

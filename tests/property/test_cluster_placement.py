@@ -18,7 +18,7 @@ from shardforge.cluster.liveness import Sight
 from shardforge.cluster.members import LEFT, Member
 from shardforge.cluster.placement import View, choose
 from shardforge.cluster.rebalance import will_hold
-from shardforge.ids import META_SHARD, NodeId
+from shardforge.ids import NodeId
 from tests.property.placement_model import MAX_SHARD_SIZE, THRESHOLD, Model
 
 ROUNDS_MAX = 2_000
@@ -99,15 +99,6 @@ def test_leaders_are_spread_by_load_and_then_stay(spread: bool) -> None:
     for _ in range(30):
         model.round()
     assert model.score.transfers == before
-
-
-def test_a_preferred_node_leads_whatever_it_can() -> None:
-    model = Model(Random(6), 9, 90, zones=3, spread=True)
-    model.prefer = NodeId(4)
-    model.run(ROUNDS_MAX)
-    for shard in model.shards.values():
-        if shard.id != META_SHARD and model.prefer in shard.members.voters:
-            assert shard.leader == model.prefer
 
 
 # ---- planners that overlook something --------------------------------------------------------------
@@ -191,7 +182,6 @@ EVENTS = (
     "die",
     "drain",
     "grow",
-    "prefer",
 )
 
 
@@ -204,8 +194,6 @@ def happen(model: Model, event: str) -> None:
         model.silent.clear()
     elif event == "grow":
         model.grow(0.5)
-    elif event == "prefer":
-        model.prefer = model.random.choice([None, node])
     elif event == "drain" and len(model.able()) > 2 and node in model.able():
         model.drain(node)
     elif event in ("silent", "die"):

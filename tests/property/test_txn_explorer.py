@@ -25,19 +25,18 @@ import pytest
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
-from shardforge.shard.command import Record
 from shardforge.shard.descriptor import initial_shards
 from shardforge.shard.files import MemoryFiles
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.locks import LockTable
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import Decided
+from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.log import MemoryLog
-from shardforge.shard.pending import PendingCommit
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn.commit import CommitProcess
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.locks import LockTable
-from shardforge.txn.participant import Participant
-from shardforge.txn.resolution import Resolution
 from shardforge.txn.store import Store, start_store
 
 KEYS = [b"h\x00\x00a", b"h\x00\x01b", b"h\x00\x3ec", b"h\x00\x3fd"]
@@ -156,6 +155,9 @@ class Exploration:
         for _ in range(STEPS):
             if self.crashes and self.random.random() < 0.012:
                 await self.crash()
+            elif self.crashes and self.random.random() < 0.01:
+                leaders = self.store.services.leaders
+                leaders.renew(self.random.choice(list(leaders.led.values())))
             else:
                 self.reap()
                 if len(self.clients) < CLIENTS and self.random.random() < 0.3:
@@ -391,7 +393,7 @@ def explore_loads(level):
 
 @pytest.mark.interpreted
 def test_a_load_over_rows_that_are_there_is_caught(monkeypatch):
-    monkeypatch.setattr("shardforge.txn.participant.Participant.deletions", lambda self, keys: {})
+    monkeypatch.setattr("shardforge.shard.reader.ShardReader.deletions", lambda self, keys: {})
     with pytest.raises(AssertionError, match="lost update"):
         explore_loads(Isolation.READ_COMMITTED)
 
@@ -399,9 +401,9 @@ def test_a_load_over_rows_that_are_there_is_caught(monkeypatch):
 def commits_take_many_commands(monkeypatch):
     monkeypatch.setattr("shardforge.shard.weights.COMMAND_BYTES_MAX", 100)
     monkeypatch.setattr("shardforge.shard.proposals.ENTRY_BYTES_MAX", 250)
-    monkeypatch.setattr("shardforge.txn.resolution.KEYS_A_STEP", 1)
-    monkeypatch.setattr("shardforge.txn.commit.STEP", 1)
-    monkeypatch.setattr("shardforge.txn.reads.INTENTS_MAX", 1)
+    monkeypatch.setattr("shardforge.shard.leader.resolution.KEYS_A_STEP", 1)
+    monkeypatch.setattr("shardforge.shard.leader.endings.STEP", 1)
+    monkeypatch.setattr("shardforge.shard.leader.reads.INTENTS_MAX", 1)
 
 
 @pytest.mark.interpreted
@@ -422,17 +424,18 @@ def readers_ignore_marks(monkeypatch):
     monkeypatch.setattr(PendingCommit, "hides_from", lambda self, timestamp: False)
 
 
-async def _without_validation(_commit: CommitProcess) -> None:
+async def _without_validation(*_asked) -> None:
     """Believe everything that was read."""
 
 
 def no_validation_of_reads(monkeypatch):
-    monkeypatch.setattr(CommitProcess, "_validate", _without_validation)
+    for module in ("commits", "validation"):
+        monkeypatch.setattr(f"shardforge.shard.leader.{module}.check_reads", _without_validation)
 
 
 def locks_exclude_nobody(monkeypatch):
     monkeypatch.setattr(LockTable, "acquire", lambda self, key, txn, strength: True)
-    monkeypatch.setattr("shardforge.shard.pending.Pending.add", _add_without_exclusion)
+    monkeypatch.setattr("shardforge.shard.leader.marks.Pending.add", _add_without_exclusion)
 
 
 def _add_without_exclusion(self, commit):
@@ -442,11 +445,11 @@ def _add_without_exclusion(self, commit):
 
 
 def orphans_are_aborted_without_asking(monkeypatch):
-    monkeypatch.setattr(Participant, "record", _aborted)
+    monkeypatch.setattr("shardforge.shard.leader.commits.inquire", _aborted)
 
 
-async def _aborted(self, anchor, txn):
-    return Record(0)
+async def _aborted(_leader, _call):
+    return Decided(0)
 
 
 def acknowledged_before_it_is_durable(monkeypatch):
@@ -457,14 +460,10 @@ def acknowledged_before_it_is_durable(monkeypatch):
 
 
 def commit_record_before_the_prepares(monkeypatch):
-    original = CommitProcess._prepare
+    async def hasty(self, command, holder=None):
+        self.defer(command, lambda _: None)
 
-    def hasty(self):
-        original(self)
-        self._waiting = 1 << 30
-        self._decide()
-
-    monkeypatch.setattr(CommitProcess, "_prepare", hasty)
+    monkeypatch.setattr(Leader, "log", hasty)
 
 
 def writes_before_the_resolution_of_what_is_there(monkeypatch):
@@ -475,11 +474,11 @@ def writes_before_the_resolution_of_what_is_there(monkeypatch):
 def large_writes_before_the_resolution_of_what_is_there(monkeypatch):
     commits_take_many_commands(monkeypatch)
     monkeypatch.setattr("shardforge.txn.commit.LARGE", 1)
-    monkeypatch.setattr("shardforge.txn.commit.unresolved_gone", _at_once)
+    monkeypatch.setattr("shardforge.shard.leader.loads.way_cleared", _at_once)
     monkeypatch.setattr(Resolution, "first", lambda self, keys: None)
 
 
-async def _at_once(_participant, _keys):
+async def _at_once(*_asked, resolved):
     """Wait for nothing."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge.txn.locks import CONFLICTS, LockStrength, LockTable
+from shardforge.shard.leader.locks import CONFLICTS, LockStrength, LockTable
 
 STEPS = st.lists(
     st.tuples(

@@ -33,13 +33,13 @@ from shardforge.shard.command import (
     Resolve,
     record_of,
 )
+from shardforge.shard.leader.locks import LockTable
 from shardforge.shard.proposals import Proposals
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.locks import LockTable
 from shardforge.txn.participant import Participant
 from tests.property import test_txn_explorer as explorer
 from tests.property.test_txn_explorer import Exploration, Gates, Story, VirtualLoop

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
 import pytest
 
 from shardforge.sim.run import simulate
 
-TRIES = 60
+TRIES = int(os.environ.get("SIM_TRIES", "60"))
 
 
-def assert_noticed(first_seed: int, **how: Any) -> None:
-    """Any change of timing gives each seed another run. When a search gets long, `pytest -rP` tells where to begin."""
+def assert_noticed(first_seed: int = 0, *, minutes: float = 0.25, by: str = "", **how: Any) -> None:
+    """Search for a violation that has the words `by`. `pytest -rP` tells which seed has found it.
+
+    Any change of timing gives each seed another run. So choose faults under which most seeds do, or write a scene.
+    """
     for seed in range(first_seed, first_seed + TRIES):
-        if simulate(seed, minutes=0.25, **how).violations:
-            print(f"noticed by seed {seed}")
+        if found := [one for one in simulate(seed, minutes=minutes, **how).violations if by in one]:
+            print(f"noticed by seed {seed}: {found[0][:100]}")
             return
     pytest.fail(f"{TRIES} seeds found nothing wrong")

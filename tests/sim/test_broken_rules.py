@@ -1,211 +1,188 @@
-"""Builds that each lack one rule about the order of a commit's steps, and the workload that notices it."""
+"""Builds that each lack a rule of replication, stale reads or backups, and the scene in which a client notices it."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import ExitStack
-from functools import partial
+import errno
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
-from shardforge.cluster.key import ClusterKey
-from shardforge.errors import TransactionError
-from shardforge.ids import INFINITY
-from shardforge.node.keyring import Keyring
-from shardforge.shard import replica
-from shardforge.shard.command import Forget, Outcome
-from shardforge.shard.files import MemoryFiles
-from shardforge.shard.split import Division
-from shardforge.sim.cluster import SimNode
-from shardforge.sim.faults import KINDS, Faults
-from shardforge.sim.run import simulate
-from shardforge.sql.execute.constraints.referring_rows import ReferringRows
-from shardforge.sql.session.instance import Instance
-from shardforge.storage.memory import MemoryEngine
-from shardforge.txn import commit
+from shardforge.backup.archive import Archive
+from shardforge.backup.creation import create
+from shardforge.backup.local import LocalCluster
+from shardforge.backup.plan import Selection
+from shardforge.backup.recovery import restore
+from shardforge.errors import DatabaseError
+from shardforge.raft.state import Raft
+from shardforge.shard.access import Shard
+from shardforge.shard.leader.messages import CommitAll
+from shardforge.shard.lease import Lease
+from shardforge.sim.clients import REFUSED, rows_of
+from shardforge.sim.cluster import MAX_STALENESS_MS
+from shardforge.sim.network import RAFT
+from shardforge.sim.workloads.backups import memory_archive
+from shardforge.sql.session.session import Session
+from shardforge.sql.session.transaction.stale_reads import Past
+from shardforge.storage import mvcc
 from shardforge.txn.commit import CommitProcess
-from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.participant import Participant
-from tests.sim.seeds import assert_noticed
-
-LATE_SECONDS = 0.02
-INTENTS_SECONDS = 0.3
-RUN, EXTEND, PUBLISH = CommitProcess.run, CommitProcess._extend_commit, Instance.publish
-VALIDATE, RESOLVE = CommitProcess._validate_whole, CommitProcess._resolve
-DECIDED, FORK = CommitProcess._decided, MemoryFiles.fork
-GIVE = Keyring._give_to_all
-DECISIONS: list[asyncio.Future[bytes]] = []
-DRAWN: dict[CommitProcess, int] = {}
+from shardforge.txn.history import History
+from shardforge.txn.past import closed
+from shardforge.txn.past.store import FollowedShard
+from tests.sim.commit_scenes import SNAPSHOT, Stage, add, assert_fails, moment, play, read
+from tests.sim.mutation import mutated
+from tests.sim.scenes import until
 
 
-async def _given_to_nobody_first(keyring: Keyring, key: ClusterKey, *others: Any) -> None:
-    if key.required:
-        await GIVE(keyring, key, *others)
+async def the_power_fails_while_only_the_leader_has_a_commit(s: Stage) -> None:
+    s.cluster.world.broken.update({1: errno.ENOSPC, 3: errno.ENOSPC})
+    commit = s.client.start(add(s.a))
+    await moment()
+    await s.cluster.crash(2)
+    s.cluster.world.broken.clear()
+    await s.cluster.restart(1, 3)
+    assert (await commit, await s.client.value(read(s.a))) == ("ok", 1)
 
 
-def _whatever_is_applied(coordinator: Coordinator, key: bytes) -> Any:
-    participant = coordinator.router.shard_of(key)
-    return participant.newest(key) if participant.replica.led_term and coordinator._lease_held() else None
+async def a_leader_is_replaced_unawares(s: Stage) -> None:
+    reader = await s.cluster.session(2)
+    s.cluster.pause(2)
+    await s.other.run(add(s.a))
+    seen = asyncio.create_task(reader.value(read(s.a)))  # the statement is the first thing that it does on waking
+    await moment()
+    s.cluster.resume(2)
+    assert await seen == 1
 
 
-def _marks_but_at_the_anchor(process: CommitProcess, part: Any, keys: Sequence[bytes]) -> None:
-    if part is not process._parts[0] or len(process._parts) == 1:
-        EXTEND(process, part, keys)
+async def a_commit_is_lost_with_its_leader(s: Stage) -> None:
+    commit = await s.start(s.hold(CommitAll), add(s.a))
+    await s.cluster.crash(2)
+    assert await commit == "ok"
+    await s.expect(1, s.a)
 
 
-async def _checked_first(process: CommitProcess) -> None:
-    transaction = process._transaction
-    reads, transaction.reads = transaction.reads, None
-    if reads is not None and transaction.snapshot:
-        try:
-            await commit.validate_reads(
-                process._coordinator.router, reads, transaction.id, transaction.snapshot, INFINITY
-            )
-        except TransactionError:
-            transaction.reads = reads  # it fails again, and ends as it should
-        else:
-            await asyncio.sleep(LATE_SECONDS)
-    await RUN(process)
+async def a_replica_lags_behind_a_read_index(s: Stage) -> None:
+    s.cluster.hold(RAFT, sender=2, to=1, count=None)
+    await s.client.run(add(s.a))
+    await s.other.run(SNAPSHOT, read(s.a2))
+    await s.expect(1, s.a)
 
 
-async def _timed_first(process: CommitProcess) -> None:
-    DRAWN[process] = await process._coordinator.oracle.next()
-    await asyncio.sleep(LATE_SECONDS)
-    await RUN(process)
+# ---- stale reads -------------------------------------------------------------------------------------
 
 
-async def _with_the_first_time(process: CommitProcess) -> None:
-    process._timestamp = DRAWN.pop(process)
-    for part in process._parts:
-        part.current_commit().timestamp = process._timestamp
-    await VALIDATE(process)
+async def _follower(s: Stage, level: str) -> Session:
+    """A session at node 3, which follows shard 1."""
+    await asyncio.sleep(MAX_STALENESS_MS / 1000)
+    session = s.cluster[3].session(await s.cluster[3].serving.following.ready("bounded"))
+    await session.execute(f"SET shardforge.consistency_level = '{level}'")
+    assert session.instance.reads_past
+    return session
 
 
-async def _rows_that_are_there(*_: object) -> bool:
-    return False
+async def _unless_refused(session: Session, sql: str) -> list[tuple[Any, ...]] | None:
+    try:
+        return await rows_of(session, sql)
+    except DatabaseError as error:
+        if error.sqlstate not in REFUSED:
+            raise
+        return None
+    finally:
+        await session.close()
 
 
-def _forgotten_at_once(process: CommitProcess) -> None:
-    home = process._coordinator.router.shard_of(process._anchor)
-    home.propose(Forget(process._transaction.id, process._anchor), lambda _: None)
-    RESOLVE(process)
+async def a_follower_falls_behind(s: Stage) -> None:
+    reader = await _follower(s, "bounded")
+    s.cluster.hold(RAFT, sender=2, to=3, count=None)
+    await s.client.run(add(s.a))
+    await asyncio.sleep(1.2 * MAX_STALENESS_MS / 1000)
+    assert await _unless_refused(reader, read(s.a)) in (None, [(1,)])
 
 
-def _forked_without_records(files: MemoryFiles, division: Division, engine: Any) -> Any:
-    return FORK(files, division, MemoryEngine({key: value for key, value in engine.pairs.items() if key[:1] != b"c"}))
+async def _until_collected(s: Stage) -> None:
+    """Wait until the versions that shard 1 has superseded so far are gone."""
+    replica = s.cluster[3].host.find(1)
+    before = replica.collected
+    await until(lambda: replica.collected > before, 120)
 
 
-async def _crash_amid_intents(faults: Faults, _node: SimNode, _seconds: float, *, split: bool = False) -> None:
-    """The leader crashes just after it has decided a commit over two shards; `split`: and has moved its record."""
-    decided: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-    DECISIONS[:] = [decided]
-    await asyncio.wait({decided}, timeout=1)
-    for leader in [one for one in faults._nodes if one.controller is not None and decided.done()]:
-        anchor = decided.result()
-        shard = leader.instance.store.coordinator.router.shard_of(anchor).replica.id
-        work = leader.begin(leader.controller.splitting.split(shard, anchor) if split else asyncio.sleep(0.005))
-        await asyncio.wait({work}, timeout=1)
-        await faults.crash(leader, 0.1)
-        await asyncio.gather(work, return_exceptions=True)
+async def a_snapshot_at_a_follower_outlives_its_versions(s: Stage) -> None:
+    reader = await _follower(s, "bounded")
+    await reader.execute(SNAPSHOT)
+    await reader.execute(read(s.a2))
+    await s.client.run(add(s.a))
+    await _until_collected(s)
+    assert await _unless_refused(reader, read(s.a)) in (None, [(0,)])
 
 
-def _watched(process: CommitProcess, outcome: Outcome) -> None:
-    if DECISIONS:
-        DECISIONS.pop().set_result(process._anchor)
-    DECIDED(process, outcome)
+# ---- backups -----------------------------------------------------------------------------------------
 
 
-def _amid_intents(*, split: bool) -> list[Any]:
-    """Patches that break nothing."""
-    return [
-        patch.dict(KINDS, {"crash": partial(_crash_amid_intents, split=split)}),
-        patch.object(CommitProcess, "_decided", _watched),
-        patch.object(replica, "DEFER_SECONDS", INTENTS_SECONDS),
-    ]
+async def _back_up(s: Stage, archive: Archive) -> None:
+    await create(LocalCluster(s.cluster[1].instance), archive, full=False, every_change=False, keep_seconds=0.0)
 
 
-async def _none(*_: object) -> list[bytes]:
-    return []
+async def _restored(s: Stage, archive: Archive, sql: str) -> list[tuple[Any, ...]] | None:
+    instance = s.cluster[1].instance
+    await restore(LocalCluster(instance), archive, None, 0, Selection("shardforge", "", "restored"))
+    return await _unless_refused(Session(instance, user="shardforge", database="restored"), sql)
 
 
-def _published_late(instance: Instance, changed: Any) -> None:
-    asyncio.get_running_loop().call_later(LATE_SECONDS, PUBLISH, instance, changed)
+async def a_backup_meets_an_intent(s: Stage) -> None:
+    await s.commit_unfinished()
+    await _back_up(s, archive := memory_archive())
+    assert await _restored(s, archive, "SELECT sum(n) FROM t") == [(2,)]
 
 
-BROKEN: dict[str, tuple[int, dict[str, Any], list[Any]]] = {
-    "newest reads do not wait": (
-        1,
-        {"workload": "append", "faults": ("split", "weather")},
-        [patch.object(Coordinator, "newest_now", _whatever_is_applied)],
+async def a_deleted_row_is_collected_between_two_backups(s: Stage) -> None:
+    await _back_up(s, archive := memory_archive())
+    await s.client.run(f"DELETE FROM t WHERE id = {s.a}")
+    await _until_collected(s)
+    await _back_up(s, archive)
+    assert await _restored(s, archive, read(s.a)) == []
+
+
+MUTANTS: dict[str, tuple[Any, ...]] = {
+    "acknowledged before it is durable": (
+        the_power_fails_while_only_the_leader_has_a_commit,
+        mutated(Raft.respond_to_append, "self.after_append", "self.messages"),
     ),
-    "the deciding shard is not marked": (
-        0,
-        {"workload": "append", "faults": ("split", "weather")},
-        [patch.object(CommitProcess, "_extend_commit", _marks_but_at_the_anchor)],
+    "a lease without a quorum": (a_leader_is_replaced_unawares, patch.object(Lease, "held", lambda _: True)),
+    "a lost answer taken for a commit": (
+        a_commit_is_lost_with_its_leader,
+        mutated(CommitProcess._decide, "  decided = None", "  return self._coordinator.oracle.last"),
     ),
-    "checks before time": (
-        0,
-        {"workload": "append", "faults": ()},
-        [patch.object(CommitProcess, "run", _checked_first)],
+    "replicas that are not waited for": (
+        a_replica_lags_behind_a_read_index,
+        mutated(Shard.reader, "copy.replica.applied >= self._offer[1]", "True"),
     ),
-    "time before marks": (
-        0,
-        {"workload": "append", "faults": ()},
-        [
-            patch.object(CommitProcess, "run", _timed_first),
-            patch.object(CommitProcess, "_validate_whole", _with_the_first_time),
-        ],
+    "reading at a closed timestamp before its entries are applied": (
+        a_follower_falls_behind,
+        patch.object(closed, "_holds", lambda *_: True),
     ),
-    "absent rows are not checked": (
-        0,
-        {"workload": "seats", "faults": ()},
-        [patch.object(Participant, "span_changed", _rows_that_are_there)],
+    "bounded readers that accept any age": (a_follower_falls_behind, patch.object(Past, "_age_us_max", lambda _: None)),
+    "reading where versions were collected": (
+        a_snapshot_at_a_follower_outlives_its_versions,
+        patch.object(FollowedShard, "kept_from", 0),
     ),
-    "records go at once": (
-        0,
-        {"workload": "bank", "faults": ("crash",)},
-        [*_amid_intents(split=False), patch.object(CommitProcess, "_resolve", _forgotten_at_once)],
+    "a backup that does not wait for commits under way": (
+        a_backup_meets_an_intent,
+        mutated(History._apply, "wait=True", "wait=False"),
     ),
-    "records do not follow their row": (
-        0,
-        {"workload": "bank", "faults": ("crash",)},
-        [*_amid_intents(split=True), patch.object(MemoryFiles, "fork", _forked_without_records)],
-    ),
-    "children are looked for in the snapshot": (
-        6,
-        {"workload": "families", "faults": ()},
-        [patch.object(ReferringRows, "_newest", _none)],
-    ),
-    "the cluster key is required before all members hold it": (
-        0,
-        {"workload": "bank", "faults": ()},
-        [patch.object(Keyring, "_give_to_all", _given_to_nobody_first)],
-    ),
-    "DDL unlocks before it publishes": (
-        0,
-        {"workload": "ddl", "faults": ()},
-        [patch.object(Instance, "publish", _published_late)],
+    "a backup that does not know what was deleted": (
+        a_deleted_row_is_collected_between_two_backups,
+        patch.object(mvcc, "deletions", lambda *_: []),
     ),
 }
-"""By name: the first seed to try, the run, and what is broken."""
 
 
-@pytest.mark.parametrize("name", BROKEN)
+@pytest.mark.parametrize("scene", list(dict.fromkeys(scene for scene, *_ in MUTANTS.values())))
+def test_clients_see_nothing_wrong(scene: Any) -> None:
+    play(scene)
+
+
+@pytest.mark.parametrize("name", MUTANTS)
 @pytest.mark.interpreted
 def test_a_build_without_the_rule_is_noticed(name: str) -> None:
-    first, how, patches = BROKEN[name]
-    with ExitStack() as stack:
-        for broken in patches:
-            stack.enter_context(broken)
-        assert_noticed(first, **how)
-
-
-@pytest.mark.parametrize("split", [False, True])
-def test_a_crash_amid_intents_loses_nothing(split: bool) -> None:
-    with ExitStack() as stack:
-        for harsh in _amid_intents(split=split):
-            stack.enter_context(harsh)
-        assert not simulate(0, minutes=0.25, workload="bank", faults=("crash",)).violations
+    assert_fails(*MUTANTS[name])

@@ -6,11 +6,9 @@ from typing import Any
 
 import pytest
 
-from shardforge.shard.command import Ingest
-from shardforge.shard.remote.replica import RemoteReplica
 from shardforge.sim.run import Report, simulate
 from shardforge.sim.workloads import basic as workloads
-from shardforge.sql.bulk import jobs
+from shardforge.sql.bulk import jobs, stored
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.tables import alter_table
 from tests.sim.test_rewrites import REWRITES
@@ -30,7 +28,7 @@ def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Every table is copied by files, in small runs; how many files each run was."""
     monkeypatch.setattr(by_workers, "ROWS_MIN", 0)
     monkeypatch.setattr(by_workers, "ROWS_A_WORKER", 8)
-    monkeypatch.setattr(jobs, "BLOCK_ROWS", 7)
+    monkeypatch.setattr(stored, "BLOCK_ROWS", 7)
     monkeypatch.setattr(jobs, "RUN_BYTES", 500)
     monkeypatch.setattr(alter_table, "ROWS_UNDER_THE_LOCK", 0)
     monkeypatch.setattr(workloads, "SCHEMA_CHANGES", CHANGES)
@@ -49,28 +47,18 @@ def test_files_are_linked_whole_or_not_at_all_under_any_fault(written: list[int]
 
 @pytest.mark.interpreted
 def test_a_build_that_links_half_a_file_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    seen_at = jobs.seen_at
+    seen_at = stored.seen_at
 
     def half(*arguments: Any) -> Any:
         """What is read of the copies ends too soon."""
         seen = seen_at(*arguments)
         return seen._replace(keys=seen.keys[:-1], rows=seen.rows.part(0, len(seen.keys) - 1))
 
-    monkeypatch.setattr(jobs, "seen_at", half)
+    monkeypatch.setattr(stored, "seen_at", half)
     assert any(run(seed, faults=("move",)).violations for seed in range(521, 523))
 
 
-@pytest.mark.interpreted
-def test_shards_that_other_nodes_lead_link_files_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    ordered: list[Ingest] = []
-    propose = RemoteReplica.propose
-
-    def noted(self: RemoteReplica, command: Any, *arguments: Any) -> None:
-        if isinstance(command, Ingest):
-            ordered.append(command)
-        propose(self, command, *arguments)
-
-    monkeypatch.setattr(RemoteReplica, "propose", noted)
+def test_shards_move_and_split_meanwhile(written: list[int]) -> None:
     report = run(523, faults=("move", "split"))
     assert not report.violations, report
-    assert ordered
+    assert written

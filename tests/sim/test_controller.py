@@ -1,6 +1,6 @@
-"""The cluster's controller under faults, as nodes run it: a mistake is reported, and it ends with the leader term.
+"""The cluster's controller under faults, as nodes run it: a mistake is reported, and it ends with its term.
 
-A build whose controller outlived its leader term once hung real nodes, and no simulation could tell: it ran a copy.
+A build whose controller outlived its term once hung real nodes, and no simulation could tell: it ran a copy.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ async def _cancel_only(supervisor: Supervisor) -> None:
 @pytest.mark.skipif(sys.version_info >= (3, 13), reason="a group of tasks no longer loses the cancellation")
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.interpreted
-def test_a_supervisor_that_outlives_its_leader_term_is_noticed(seed: int) -> None:
+def test_a_supervisor_that_outlives_its_term_is_noticed(seed: int) -> None:
     with patch.object(Supervisor, "stop", _cancel_only):
         violations = report_of(seed).violations
     assert any("did not end: a node does not stop" in what for what in violations), violations

@@ -5,178 +5,105 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
-from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
-from shardforge.errors import DatabaseError
-from shardforge.node.commit_outcomes import Answer, CommitOutcomes, Search
-from shardforge.shard.remote.asker import Asker
-from shardforge.sim.cluster import SimNode
-from shardforge.sim.faults import Faults
-from shardforge.sim.run import play
-from shardforge.sim.world import World
-from tests.sim.seeds import TRIES
+from shardforge.shard.access import Shard
+from shardforge.sim.cluster import founding_shards
+from shardforge.sim.network import RAFT
+from tests.sim.mutation import mutated
+from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
 
-ROWS = 12
-SEEDS = range(19, 22)
+VOTERS = (1, 2, 3), (1, 4, 5), (2, 3, 4), (3, 1, 5)
+"""Those of the meta shard and of three others, each with its leader first. The meta shard grows to five."""
+SEEDS = range(2)
+CONTROLLER, LEADER = 1, 2
 
 
 class Writer:
-    """Adds one to each of its rows, again and again."""
+    """Adds one to a row in each of some shards, again and again."""
 
-    def __init__(self, node: SimNode) -> None:
-        self.node = node
-        self.commits: list[float] = []
+    def __init__(self, client: SceneClient, rows: list[int]) -> None:
+        self.commits = [now()]
         self.errors: list[str] = []
-        self.stops = False
-        self.task = asyncio.create_task(self._write())
+        self._client = client
+        self._where = f"id IN ({', '.join(map(str, rows))})"
+        self._stops = False
+        self._task = asyncio.create_task(self._write())
 
     async def _write(self) -> None:
-        driver = self.node.connect()
-        await driver.log_in()
-        while not (self.stops or driver.is_closing()):
-            try:
-                await driver.execute(f"UPDATE t SET n = n + 1 WHERE id / {ROWS} = {self.node.id}")
-            except DatabaseError as error:
-                self.errors.append(error.sqlstate)
-            else:
+        while not (self._stops or self._client.driver.is_closing()):
+            outcome = await self._client.outcome(f"UPDATE t SET n = n + 1 WHERE {self._where}")
+            if outcome == "ok":
                 self.commits.append(now())
-            await asyncio.sleep(0.02)
+            else:
+                self.errors.append(outcome)
+            await asyncio.sleep(0.04)
 
-    @property
-    def longest_pause(self) -> float:
-        return max(later - earlier for earlier, later in pairwise([*self.commits, now()]))
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
-
-
-class Five:
-    def __init__(self, seed: int) -> None:
-        self.world = World(seed)
-        self.nodes = [SimNode(self.world, number, 5) for number in range(1, 6)]
-        self.writers: list[Writer] = []
-
-    @property
-    def leading(self) -> SimNode:
-        [node] = [node for node in self.nodes if node.running and node.serves and not self.world.paused(node.id)]
-        return node
-
-    @property
-    def other_leaders(self) -> list[SimNode]:
-        """The nodes that lead shards, besides the leading one."""
-        shards = self.leading.controller.shards()
-        return [node for node in self.nodes if not node.serves and any(one.leader == node.id for one in shards)]
-
-    async def ask(self, sql: str) -> list:
-        session = self.leading.session()
-        try:
-            return (await session.execute(sql))[0]
-        finally:
-            await session.close()
-
-    async def begin(self) -> None:
-        for node in self.nodes:
-            node.start()
-        await asyncio.sleep(3)
-        await self.ask("CREATE TABLE t (id int PRIMARY KEY, n int)")
-        await self.ask(f"INSERT INTO t SELECT generate_series({ROWS}, {6 * ROWS - 1}), 0")
-        await Faults(self.world, self.nodes, ("split",)).run(5)
-        while not self.other_leaders:
-            await Faults(self.world, self.nodes, ("move",)).run(3)
-            await asyncio.sleep(2)
-        self.writers = [Writer(node) for node in self.nodes]
-        await asyncio.sleep(0.5 + self.world.random.random() / 10)
-
-    async def end(self) -> None:
-        for writer in self.writers:
-            writer.task.cancel()
-        for node in self.nodes:
-            self.world.resume(node.id)
-            if node.running:
-                await node.crash()
-
-    async def survivors(self, *lost: SimNode) -> list[Writer]:
-        """The writers of the other nodes, some seconds later. Each has had exactly the commits that it was told of."""
-        await asyncio.sleep(2.5)
-        others = [writer for writer in self.writers if writer.node not in lost]
-        for writer in others:
-            writer.stops = True
-        await asyncio.wait([writer.task for writer in others], timeout=10)
-        for writer in others:
-            [[count]] = await self.ask(f"SELECT DISTINCT n FROM t WHERE id / {ROWS} = {writer.node.id}")
-            assert count == len(writer.commits), writer.errors
-        return others
+    async def longest_pause(self) -> float:
+        """Stop. The writer has had no error, and exactly the commits that it was told of."""
+        self._stops = True
+        await self._task
+        assert not self.errors
+        assert await self._client.value(f"SELECT DISTINCT n FROM t WHERE {self._where}") == len(self.commits) - 1
+        return max(later - earlier for earlier, later in pairwise(self.commits))
 
 
-def on_five(seed: int, scene: Callable[[Five], Awaitable[None]]) -> None:
-    async def whole() -> None:
-        five = Five(seed)
-        try:
-            await five.begin()
-            await scene(five)
-        finally:
-            await five.end()
+def pause_beside(
+    fault: Callable[[Cluster], Awaitable[None]], *lost: int, seed: int = 0, shards: tuple[int, ...] = (1, 2, 3)
+) -> float:
+    """The longest pause of the writers at the nodes that are not lost."""
+    pauses = []
 
-    assert not play(seed, whole)
+    async def scene(five: Cluster) -> None:
+        await until(lambda: len(five[1].host.meta.members.voters) == 5)
+        client, rows = await five.session(1), [five.ids_in(shard)[:5] for shard in shards]
+        await client.run("CREATE TABLE t (id int PRIMARY KEY, n int)")
+        await client.run(f"INSERT INTO t SELECT unnest(ARRAY{rows}), 0")
+        writers = {n + 1: Writer(await five.session(n + 1), [ids[n] for ids in rows]) for n in range(5)}
+        await asyncio.sleep(0.2 + five.world.random.random() / 10)
+        await fault(five)
+        await asyncio.sleep(1.5)
+        pauses.extend([await writer.longest_pause() for node, writer in writers.items() if node not in lost])
+
+    spread = [replace(shard, voters=VOTERS[shard.id]) for shard in founding_shards(3, 5)]
+    run_scene(scene, nodes=5, shards=spread, seed=seed)
+    return max(pauses)
 
 
-@pytest.mark.parametrize("leads", [True, False])
+@pytest.mark.parametrize("silent", [CONTROLLER, LEADER])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_silent_node_stops_writes_for_two_seconds_at_most(seed: int, leads: bool) -> None:
-    async def scene(five: Five) -> None:
-        silent = five.leading if leads else five.other_leaders[0]
-        five.world.pause(silent.id)
-        for writer in await five.survivors(silent):
-            assert writer.longest_pause < 2, writer.errors
+def test_a_silent_node_stops_writes_for_two_seconds_at_most(seed: int, silent: int) -> None:
+    async def fault(five: Cluster) -> None:
+        five.pause(silent)
 
-    on_five(seed, scene)
+    assert pause_beside(fault, silent, seed=seed) < 2
 
 
+@pytest.mark.parametrize("lost", [CONTROLLER, LEADER])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_outcome_of_a_commit_is_known_after_the_loss_of_the_leading_node(seed: int) -> None:
-    async def scene(five: Five) -> None:
-        lost = five.leading
-        await lost.crash()
-        assert [error for writer in await five.survivors(lost) for error in writer.errors] == []
-
-    on_five(seed, scene)
+def test_a_crash_costs_the_others_a_short_pause_and_no_error(seed: int, lost: int) -> None:
+    assert pause_beside(lambda five: five.crash(lost), lost, seed=seed) < 1
 
 
 def test_the_meta_shard_bears_the_loss_of_two_nodes() -> None:
-    async def scene(five: Five) -> None:
-        for node in (five.leading, five.other_leaders[0]):
-            await node.crash()
-        await asyncio.sleep(2.5)
-        assert five.leading.host.meta.members.voters == (1, 2, 3, 4, 5)
+    async def fault(five: Cluster) -> None:
+        await five.crash(CONTROLLER)
+        await five.crash(LEADER)
 
-    on_five(0, scene)
+    assert pause_beside(fault, CONTROLLER, LEADER) < 2
 
 
-# ---- broken builds -----------------------------------------------------------------------------------
+def test_an_election_disturbs_no_other_shard() -> None:
+    async def fault(five: Cluster) -> None:
+        five.hold(RAFT, sender=LEADER, count=None)
+        await until(lambda: five.leader_of(2) not in (0, LEADER))
+
+    assert pause_beside(fault, shards=(1, 3)) < 0.1
 
 
 @pytest.mark.interpreted
 def test_a_build_that_waits_for_a_replaced_leader_is_noticed() -> None:
-    with patch.object(Asker, "_look", lambda _: None), pytest.raises(AssertionError):
-        test_a_silent_node_stops_writes_for_two_seconds_at_most(SEEDS[0], leads=False)
-
-
-async def _nothing_found(_outcomes: CommitOutcomes, _search: Search) -> Answer:
-    return Answer(applied=False, complete_ns=1 << 62)
-
-
-@pytest.mark.interpreted
-def test_a_build_that_asks_no_other_leader_for_a_commit_is_noticed() -> None:
-    def noticed(seed: int) -> bool:
-        try:
-            test_the_outcome_of_a_commit_is_known_after_the_loss_of_the_leading_node(seed)
-        except AssertionError:
-            print(f"noticed by seed {seed}")
-            return True
-        return False
-
-    with patch.object(CommitOutcomes, "_on_search", _nothing_found):
-        assert any(map(noticed, range(SEEDS[0], SEEDS[0] + TRIES)))
+    with mutated(Shard.retire, "settle(sent, MOVED)", "pass"), pytest.raises(AssertionError):
+        test_a_silent_node_stops_writes_for_two_seconds_at_most(0, LEADER)

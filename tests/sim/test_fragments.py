@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from shardforge.shard.command import Outcome
+from shardforge.shard.leader import fragments
+from shardforge.shard.leader.fragments import Fragments
 from shardforge.sim.run import simulate
-from shardforge.txn.bulk import fragments
-from shardforge.txn.bulk.fragments import Fragments
 from tests.sim.seeds import assert_noticed
 
 

@@ -13,10 +13,12 @@ from unittest.mock import patch
 
 import pytest
 
+from shardforge.node.controller.shard_map import ShardMap
+from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.shard.command import Outcome, Seal
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
-from shardforge.txn.shards import merge
+from tests.sim.mutation import mutated
 from tests.sim.seeds import assert_noticed
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 2 // 10
@@ -70,24 +72,20 @@ def _applied(*_: object) -> Outcome:
     return Outcome.APPLIED
 
 
-async def _at_once(*_: object) -> None:
-    return
-
-
 COMMANDS = "shardforge.shard.application._APPLY"
 # Each with the seed to begin with.
 MUTANTS: dict[str, tuple[str, int, Sequence[str], list[AbstractContextManager[Any]]]] = {
     "commits under way go on while it is copied": (
         "append",
-        489,
+        0,
         ("split", "merge"),
-        [patch.object(merge, "drained", _at_once), patch.dict(COMMANDS, {Seal: _applied})],
+        [mutated(ShardLeaders._page, "replica.sealed and ", ""), patch.dict(COMMANDS, {Seal: _applied})],
     ),
     "a version less is copied": (
         "bank",
         1,
         ("split", "merge"),
-        [patch.object(merge, "chunks", lambda pairs: [pairs[1:]])],
+        [mutated(ShardMap._copy, "False, pairs)", "False, pairs[1:])")],
     ),
 }
 

@@ -13,12 +13,8 @@ from shardforge.raft.state import Role
 from shardforge.shard.member import GroupMember
 from shardforge.shard.replica import Replica
 from shardforge.sim import run
-from shardforge.sim.cluster import SimNode
-from shardforge.sim.faults import KINDS, Faults
-from shardforge.sim.loop import SimLoop
 from shardforge.sim.workloads.basic import WORKLOADS
-from shardforge.sim.world import World
-from shardforge.sql.session.session import Session
+from tests.sim.scenes import Cluster, now, run_scene, until
 
 MINUTES = 0.25
 SEEDS = 12
@@ -61,60 +57,37 @@ def test_an_observer_catches_up_and_never_votes(first: int) -> None:
         assert not report.violations, report
 
 
-@pytest.mark.interpreted
-def test_losing_an_observer_costs_nothing() -> None:
-    async def loss_of_the_last(faults: Faults, _node: SimNode, seconds: float) -> None:
-        await faults.crash(faults._nodes[-1], seconds)
+def test_losing_an_observer_costs_the_clients_of_other_nodes_nothing() -> None:
+    async def scene(cluster: Cluster) -> None:
+        client = await cluster.session(2)
+        await client.run("CREATE TABLE t (id int PRIMARY KEY)")
+        await until(lambda: cluster[4].host.whole)
+        await cluster.crash(4)
+        for row in range(60):  # it is declared dead meanwhile, and comes back
+            began = now()
+            await client.run(f"INSERT INTO t VALUES ({row})")
+            assert now() - began < 0.05
+            await asyncio.sleep(0.1)
+            if row == 50:
+                cluster[4].start()
 
-    with patch.dict(KINDS, {"loss-of-the-last": loss_of_the_last}):
-        report = run.simulate(3, minutes=MINUTES, faults=["loss-of-the-last"], nodes=4, observers=1)
-    assert not report.violations, report
-    assert report.faults > 3
-    assert set(report.answers) == {"ok"}, report.answers
+    run_scene(scene, nodes=4, observers=1)
 
 
 def test_a_majority_of_the_voters_is_needed() -> None:
     """Two of three voters are gone: with the observer half of the nodes are there, and nobody serves."""
 
-    async def scenario() -> None:
-        world = World(1)
-        nodes = [SimNode(world, n, 4, observers=1) for n in (1, 2, 3, 4)]
-        for node in nodes:
-            node.start()
-        async with asyncio.timeout(20):
-            while not holds_all(nodes[3]) or serving(nodes) is None:  # noqa: ASYNC110 - virtual time
-                await asyncio.sleep(0.1)
-        first = serving(nodes)
-        assert first is not None
-        others = [node for node in nodes[:3] if node is not first]
-        for node in others:
-            await node.crash()
+    async def scene(cluster: Cluster) -> None:
+        observer = cluster[4].host
+        await until(lambda: observer.whole and all(4 in one.members.learners for one in observer.replicas))
+        await cluster.crash(2)
+        await cluster.crash(3)
         await asyncio.sleep(10)
-        assert serving(nodes) is None
-        observer = nodes[3].host
-        assert observer is not None
+        assert not any(node.serves for node in cluster.nodes)
         assert observer.meta.lead is None, "it follows nobody"
-        others[0].start()
-        async with asyncio.timeout(20):
-            while (now := serving(nodes)) is None:  # noqa: ASYNC110 - virtual time
-                await asyncio.sleep(0.1)
-        assert now in (first, others[0])
-        session: Session = now.session()
-        await asyncio.wait_for(session.execute("CREATE TABLE t (id int PRIMARY KEY)", ()), 10)
+        await cluster.restart(2)
+        assert cluster.controller in (1, 2)
+        await until(lambda: cluster[4].serves)
+        await (await cluster.session(4)).run("CREATE TABLE t (id int PRIMARY KEY)")
 
-    loop = SimLoop()
-    try:
-        loop.run_until_complete(scenario())
-    finally:
-        run._cancel_all(loop)
-        loop.close()
-
-
-def holds_all(node: SimNode) -> bool:
-    assert node.host is not None
-    replicas = node.host.replicas
-    return bool(replicas) and all(node.id in r.members.learners for r in replicas)
-
-
-def serving(nodes: list[SimNode]) -> SimNode | None:
-    return next((node for node in nodes if node.running and node.serves), None)
+    run_scene(scene, nodes=4, observers=1)

@@ -11,6 +11,7 @@ import sys
 
 import pytest
 
+from shardforge.sim import traffic
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
 from shardforge.sim.workloads.basic import WORKLOADS
@@ -43,10 +44,6 @@ def test_nothing_is_wrong_under_any_fault(first: int) -> None:
 FOUND = [
     # An INSERT got the table lock of a CREATE INDEX whose outcome was not known yet: its row was not in the index.
     (3, "ddl", 3),
-    # A leadership lost while a leader term began was not asked for again: nobody served any more.
-    (1398, "counter", 7),
-    # A shard came to be led by the leading node before it had learnt what an older leader term had prepared there.
-    (13, "once", 3),
 ]
 """Seeds that once found a mistake: (seed, workload, nodes)."""
 
@@ -85,6 +82,22 @@ def test_asynchronous_replication_loses_nothing_that_anybody_saw() -> None:
 
 def test_asynchronous_replication_may_lose_with_its_leader_what_it_acknowledged() -> None:
     assert_noticed(0, workload="counter", faults=("partition",), asynchronous=True)
+
+
+def test_every_deadlock_across_nodes_ends_with_a_victim() -> None:
+    report = simulate(1, minutes=0.1, workload="deadlocks", faults=())
+    assert not report.violations
+    assert set(report.answers) == {"ok", "refused"}
+
+
+def test_no_process_takes_part_in_most_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(traffic, "PHASE_SECONDS", 0.15)
+    measured = traffic.measure(1, nodes=8, shards=16)
+    assert not measured.violations
+    load = measured.phases[-1]
+    assert load.transactions > 100
+    assert load.busiest("Draw") == (load.controller, 0.5)
+    assert load.busiest()[1] < 0.25
 
 
 def test_a_seed_names_one_run_in_every_process() -> None:

@@ -14,12 +14,13 @@ import pytest
 
 from shardforge.shard.application import Application
 from shardforge.shard.files import MemoryFiles, ShardFiles
+from shardforge.shard.leader.service import Leaders
 from shardforge.shard.split import Division
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn.shards import split
+from tests.sim.mutation import mutated
 from tests.sim.seeds import assert_noticed
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 3 // 10
@@ -64,17 +65,13 @@ def _fork_what_was_flushed(files: MemoryFiles, division: Division, engine: Engin
     return _fork(files, division, MemoryEngine(dict(engine._flushed)))
 
 
-async def _drained_at_once(*_: object) -> None:
-    return
-
-
 # Each with the seed to begin with.
 MUTANTS: dict[str, tuple[str, int, list[AbstractContextManager[Any]]]] = {
     "commits under way are torn in two": (
         "append",
-        32,
+        0,
         [
-            patch.object(split, "drained", _drained_at_once),
+            mutated(Leaders.reshape, "if replica.id in self.led:", "if False:"),
             patch.object(Application, "_holds", lambda *_: True),
         ],
     ),

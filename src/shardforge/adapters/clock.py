@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from pathlib import Path
 from time import clock_gettime_ns, time_ns
 from typing import Final
 
@@ -21,6 +22,14 @@ class SystemClock:
     def wall_us(self) -> int:
         """Microseconds since 1970-01-01 UTC."""
         return time_ns() // 1000
+
+    def busy_ns(self) -> tuple[int, int]:
+        """The nanoseconds for which this thread has run, and has waited for a core. Only Linux tells the latter."""
+        try:
+            waited = int(Path("/proc/thread-self/schedstat").read_bytes().split()[1])
+        except OSError:
+            waited = 0
+        return time.thread_time_ns(), waited
 
     async def sleep(self, seconds: float) -> None:
         """Return after `seconds`."""

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
 from threading import Thread
 from typing import Any
 from wsgiref.simple_server import WSGIServer
@@ -20,6 +23,7 @@ from prometheus_client.core import (
     HistogramMetricFamily,
     Metric,
 )
+from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
 from shardforge import __version__
@@ -27,6 +31,10 @@ from shardforge.errors import NetworkError
 from shardforge.telemetry import COMPILED, LATENCY_BOUNDS, Histogram, Labelled, Telemetry
 
 StoreMetrics = Callable[[], Mapping[str, Any]]
+
+SCRAPE_SECONDS = 3.0
+"""How long the first process of a machine waits for the metrics of another."""
+_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
@@ -101,6 +109,40 @@ class NodeCollector(Collector):
         yield done
 
 
+class MachineCollector(Collector):
+    """The metrics of all processes of a machine, each with its node as a label. The others are asked at their ports."""
+
+    def __init__(self, own: Collector, node: int, host: str, others: Callable[[], Mapping[int, int]]) -> None:
+        self._own = own
+        self._node = node
+        self._host = _LOOPBACK.get(host, host)
+        self._others = others
+
+    def collect(self) -> Iterator[Metric]:
+        """The families, each once."""
+        ports = self._others()
+        with ThreadPoolExecutor(len(ports) or 1) as pool:
+            scraped = pool.map(self._scrape, ports.values())
+            found = {self._node: list(self._own.collect()), **dict(zip(ports, scraped, strict=True))}
+        up = GaugeMetricFamily("shardforge_process_up", "whether the process has answered", labels=["node"])
+        merged: dict[str, Metric] = {up.name: up}
+        for node, families in found.items():
+            up.add_metric([str(node)], bool(families))
+            for family in families:
+                whole = merged.setdefault(family.name, Metric(family.name, family.documentation, family.type))
+                # A lag keeps its own label `node`, which names the follower.
+                whole.samples += [one._replace(labels={"node": str(node), **one.labels}) for one in family.samples]
+        yield from merged.values()
+
+    def _scrape(self, port: int) -> list[Metric]:
+        try:
+            with closing(HTTPConnection(self._host, port, timeout=SCRAPE_SECONDS)) as connection:
+                connection.request("GET", "/metrics")
+                return list(text_string_to_metric_families(connection.getresponse().read().decode()))
+        except (OSError, HTTPException, ValueError):
+            return []
+
+
 def _registry(telemetry: Telemetry, store: StoreMetrics) -> CollectorRegistry:
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
@@ -114,9 +156,22 @@ def metrics_text(telemetry: Telemetry, store: StoreMetrics) -> str:
     return generate_latest(_registry(telemetry, store)).decode()
 
 
-def serve_metrics(host: str, port: int, telemetry: Telemetry, store: StoreMetrics) -> tuple[WSGIServer, Thread]:
-    """Serve http://host:port/metrics on a thread. Raises NetworkError when the port is in use."""
-    registry = _registry(telemetry, store)
+def serve_metrics(
+    host: str,
+    port: int,
+    telemetry: Telemetry,
+    store: StoreMetrics,
+    node: int = 0,
+    others: Callable[[], Mapping[int, int]] | None = None,
+) -> tuple[WSGIServer, Thread]:
+    """Serve http://host:port/metrics on a thread. Raises NetworkError when the port is in use.
+
+    `others` gives the metrics ports of the machine's other processes by their nodes, if this `node` answers for all.
+    """
+    registry = own = _registry(telemetry, store)
+    if others is not None:
+        registry = CollectorRegistry()
+        registry.register(MachineCollector(own, node, host, others))
     try:
         return start_http_server(port, addr=host, registry=registry)
     except OSError as error:

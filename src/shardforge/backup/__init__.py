@@ -9,7 +9,7 @@
     upkeep    verification and retention
     transfer  rows that are longer than a message
     gauge     progress, for progress bars
-    patience  calls that outlive a change of the leading node
+    patience  calls that outlive the loss of a node
 
 These modules run in the process that makes the backup, not in a node. `Cluster` is the interface through which they
 call a node. `local` implements it there, and `plan` decides there what is restored, and under which name.

@@ -1,6 +1,6 @@
 """The interface through which a backup or a restore calls a cluster.
 
-`local` answers it on the leading node, `shardforge.client` over gRPC.
+`local` answers it in any node, `shardforge.client` over gRPC.
 """
 
 from __future__ import annotations

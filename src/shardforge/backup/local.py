@@ -1,8 +1,9 @@
-"""A cluster as backups see it, on the leading node.
+"""A cluster as backups see it, from any node.
 
 Reading is the history of the store. A restore writes rows under new numbers, which nobody can name, and the catalog's
 rows in one transaction at the end: so nothing is seen before all is there. The plan and how far it is are rows of the
-meta shard, with a time after which the data is removed unless more came.
+meta shard, with a time after which the data is removed unless more came. So each call may go to another node. Whoever
+changes the rows locks the state first.
 
     s restore <name> plan     what is made
     s restore <name> state    how far it is
@@ -10,33 +11,33 @@ meta shard, with a time after which the data is removed unless more came.
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from bisect import bisect_left
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from shardforge.backup.cluster import HOLD_SECONDS, PAGE_BYTES, Held, Landing, Page, full_hold
 from shardforge.backup.plan import Contents, Plan, Planner, Selection
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError
 from shardforge.ids import Timestamp
 from shardforge.keys import meta_key, prefix_end
-from shardforge.shard.command import Commit, KeyValue, Outcome
-from shardforge.shard.weights import chunks
+from shardforge.scheduler.cleanup import undone_by
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.copied_pairs import Keys
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.numbers import Numbers
 from shardforge.sql.catalog.snapshot import KIND_OF, Change
-from shardforge.sql.catalog.store import names_of, put_locked
+from shardforge.sql.catalog.stored_rows import names_of, put_locked
 from shardforge.sql.catalog.typenames import types_of
 from shardforge.sql.ddl.context import already_exists
+from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.history import Wanted
-from shardforge.txn.reads import begun
+from shardforge.txn.internal import transact
 from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
@@ -46,7 +47,6 @@ RESTORE_SECONDS: Final = 3600.0
 """How long what was restored stays without more coming."""
 NOTED_SECONDS: Final = 3.0
 """How often it is written down how far a restore is."""
-RETRY_SECONDS: Final = 0.05
 LOOK_SECONDS: Final = 30.0
 FINISHED_NOTICE: Final = (
     "the same restore was finished before: nothing is done now. Drop what it made to restore again."
@@ -69,19 +69,23 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     finished: bool = False
     made: tuple[tuple[int, int], ...] = ()
     """Databases, and tables in them, that are there since it was finished; table 0: the whole database."""
+    attempt: int = 0
+    """Tells the plan from those of earlier restores of that name, which other nodes may remember."""
 
 
 _state_decoder = msgspec.msgpack.Decoder(_State)
 
 
-class _RunningRestore:
-    """A restore that is under way here."""
+class _Planned(NamedTuple):
+    """A restore's plan, as a node remembers it between two calls."""
 
-    def __init__(self, plan: Plan, position: bytes) -> None:
-        self.plan = plan
-        self.keys = Keys(plan.tables, Numbers(plan.types))
-        self.position = position
-        self.noted_ns = 0
+    attempt: int
+    plan: Plan
+    keys: Keys
+
+
+def _planned(attempt: int, plan: Plan) -> _Planned:
+    return _Planned(attempt, plan, Keys(plan.tables, Numbers(plan.types)))
 
 
 class LocalCluster:
@@ -96,7 +100,8 @@ class LocalCluster:
         self._coordinator = instance.store.coordinator
         self._history = instance.store.history
         self._holds = instance.store.holds
-        self._landings: dict[str, _RunningRestore] = {}
+        self._plans: dict[str, _Planned] = {}
+        self._noted_ns: dict[str, int] = {}
 
     @property
     def instance(self) -> Instance:
@@ -107,23 +112,24 @@ class LocalCluster:
 
     async def hold(self, name: str) -> Held:
         """See `Cluster`."""
-        timestamp = await self._history.hold(name, HOLD_SECONDS)
+        timestamp = await self._holds.begin(name, HOLD_SECONDS)
         place = name.partition("+")[0]
-        last, full = (self._holds.rows.get(one) for one in (place, full_hold(place)))
+        rows = await self._holds.rows()
+        last, full = rows.get(place), rows.get(full_hold(place))
         return Held(
             timestamp,
             Timestamp(0) if last is None else last.timestamp,
             Timestamp(0) if full is None else full.timestamp,
-            self._history.size_bytes,
+            await self._history.size_bytes(),
         )
 
     async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
         """See `Cluster`."""
-        await self._history.change_hold(name, timestamp, seconds, versions=versions)
+        await self._holds.keep(name, timestamp, seconds, versions=versions)
 
     async def release(self, name: str) -> None:
         """See `Cluster`."""
-        await self._history.release(name)
+        await self._holds.release(name)
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
         """See `Cluster`."""
@@ -137,76 +143,60 @@ class LocalCluster:
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
         """See `Cluster`."""
-        state = await self._state(name)
-        if state is not None and state.finished and self._stand(state.made):
-            return Landing((), b"", (FINISHED_NOTICE,))  # who was interrupted at its end has not heard of it
-        landing = await self._find(name)
-        if landing is None:
-            plan = await Planner(self._catalog, Contents(_decoded(catalog))).plan(wanted)
-            landing = _RunningRestore(plan, b"")  # before it is written: it may name what cannot be restored
-            await self._put({_plan_key(name): _encode(plan), _state_key(name): _encode(_State(self._expiry()))})
-            self._landings[name] = landing
-        return Landing(landing.keys.spans, landing.position, landing.plan.notices)
+
+        async def begin(transaction: Transaction) -> Landing:
+            state = await _locked_state(transaction, name)
+            await self._catalog.catch_up()
+            if state is not None and state.finished and self._stand(state.made):
+                return Landing((), b"", (FINISHED_NOTICE,))  # who was interrupted at its end has not heard of it
+            if state is None or state.finished:
+                state = _State(self._expiry(), attempt=await self._coordinator.oracle.next())
+                plan = await Planner(self._catalog, Contents(_decoded(catalog))).plan(wanted)
+                self._plans[name] = _planned(state.attempt, plan)  # raises for what cannot be restored
+                await put_locked(transaction, {_plan_key(name): _encode(plan), _state_key(name): _encode(state)})
+            planned = await self._plan(name, state)
+            return Landing(planned.keys.spans, state.position, planned.plan.notices)
+
+        return await transact(self._coordinator, begin)
 
     async def write(self, name: str, data: bytes, position: bytes) -> None:
         """See `Cluster`."""
-        landing = self._landings.get(name)
+
+        async def note(transaction: Transaction) -> None:
+            state = _unfinished(await _locked_state(transaction, name))
+            noted = replace(state, expires_us=self._expiry(), position=max(state.position, position))
+            transaction.put(_state_key(name), _encode(noted))
+
         now = self._instance.clock.monotonic_ns()
-        if landing is None or now - landing.noted_ns > NOTED_SECONDS * 1e9:
-            # Before rows are written: who was silent for long may have been given up.
-            landing = await self._require(name)
-            landing.noted_ns = now
-            landing.position = max(landing.position, position)
-            await self._put({_state_key(name): _encode(_State(self._expiry(), landing.position))})
-        await self._commit(landing.keys(_decoded(data)))
+        if name not in self._noted_ns or now - self._noted_ns[name] > NOTED_SECONDS * 1e9:
+            self._noted_ns[name] = now
+            await transact(self._coordinator, note)
+        planned = await self._plan(name, await self._state(name))
+        writes = sorted(planned.keys(_decoded(data)))
 
-    async def _commit(self, writes: Pairs) -> None:
-        """Write new rows. Nobody can name them, so there is nothing to lock, to mark or to validate."""
-        if not writes:
-            return
-        writes.sort()
-        coordinator = self._coordinator
-        timestamp = await coordinator.oracle.next()
-        transaction = coordinator.begin(Isolation.READ_COMMITTED)  # for its number
-        try:
-            left: Sequence[KeyValue] = writes
-            while left:
-                if coordinator.fences.up:
-                    await coordinator.fences.passed([key for key, _ in left])
-                left = await self._ordered(transaction, timestamp, left)
-        finally:
-            await transaction.rollback()
+        async def store() -> None:
+            async with moment(self._coordinator, [(writes[0][0], writes[-1][0])]) as now:
+                # A call that comes late must not write above what clients have committed since the restore's end.
+                if _unfinished(await self._state(name)).attempt != planned.attempt:
+                    raise _no_restore()
+                await now.write(writes)
 
-    async def _ordered(
-        self, transaction: Transaction, timestamp: Timestamp, writes: Sequence[KeyValue]
-    ) -> Sequence[KeyValue]:
-        """Order the writes in their shards; what was not applied, as a shard changed hands, or its span."""
-        router = self._coordinator.router
-        ordered: list[tuple[Sequence[KeyValue], asyncio.Future[Outcome]]] = []
-        left: list[KeyValue] = []
-        for participant, low, high in router.shards_of(writes[0][0], writes[-1][0] + b"\x00"):
-            part = writes[bisect_left(writes, (low,)) : bisect_left(writes, (high,))]
-            if part and not participant.term:
-                await begun(participant)
-                left += part
-            elif part:
-                for piece in chunks(part):
-                    command = Commit(transaction.id, timestamp, participant.term, piece)
-                    ordered.append((piece, participant.ordered(command)))
-        for piece, outcome in ordered:
-            if await outcome is not Outcome.APPLIED:
-                left += piece
-        if left:
-            self._coordinator.check_room()
-            await self._instance.clock.sleep(RETRY_SECONDS)
-        return sorted(left)
+        if writes:
+            await repeated(self._coordinator, store)
 
     async def finish_restore(self, name: str) -> None:
         """See `Cluster`."""
-        state = await self._state(name)
+        transaction = self._coordinator.begin(Isolation.READ_COMMITTED)
+        changes = await undone_by(self._write_definitions(transaction, name), transaction.rollback)
+        await self._catalog.publisher.commit(transaction, changes)
+        self._forget(name)
+
+    async def _write_definitions(self, transaction: Transaction, name: str) -> list[Change]:
+        state = await _locked_state(transaction, name)
+        await self._catalog.catch_up()
         if state is not None and state.finished:
-            return  # the answer was lost
-        plan = (await self._require(name)).plan
+            return []  # the answer was lost
+        plan = (await self._plan(name, state)).plan
         changes = []
         writes: dict[bytes, bytes | None] = {
             codec.sequence_key(storage): position for storage, position in plan.positions.items()
@@ -222,29 +212,16 @@ class LocalCluster:
         writes |= {key: codec.encode(change.id) for key, change in names.items()}
         writes[_plan_key(name)] = None
         writes[_state_key(name)] = _encode(_State(self._expiry(), finished=True, made=_made(changes)))
-        transaction = self._coordinator.begin(Isolation.READ_COMMITTED)
-        try:
-            for lock in await transaction.lock(sorted(names), LockStrength.UPDATE, WaitPolicy.BLOCK):
-                change = names[lock.key]
-                if lock.value is not None and codec.decode_int(lock.value) != change.id:
-                    assert change.descriptor is not None, "it is made"
-                    raise already_exists(change.descriptor)
-            await put_locked(transaction, writes)
-        except BaseException:
-            await transaction.rollback()
-            raise
-        # Who asked may not wait for the answer, and then nobody is here to publish it.
-        transaction.on_end = lambda committed: self._publish(name, plan, changes) if committed else None
-        await transaction.commit()
-
-    def _publish(self, name: str, plan: Plan, changes: Sequence[Change]) -> None:
-        catalog = self._catalog
-        made = [new for _, new in plan.tables]
-        catalog.note_unseen(storage_number(table) for table in made)
-        catalog.note_unseen(index.id for table in made for index in table.indexes)
-        some = catalog.current(catalog.databases()[0].name)
-        self._instance.publish(some.with_changes(changes))
-        self._landings.pop(name, None)
+        for lock in await transaction.lock(sorted(names), LockStrength.UPDATE, WaitPolicy.BLOCK):
+            change = names[lock.key]
+            if lock.value is not None and codec.decode_int(lock.value) != change.id:
+                assert change.descriptor is not None, "it is made"
+                raise already_exists(change.descriptor)
+        await put_locked(transaction, writes)
+        await self._coordinator.oracle.next()  # other nodes may have written rows later than this one has heard
+        for _, table in plan.tables:
+            self._catalog.note_unseen([storage_number(table), *(index.id for index in table.indexes)])
+        return changes
 
     def _stand(self, made: Sequence[tuple[int, int]]) -> bool:
         """Whether all that a restore has made is still there."""
@@ -270,32 +247,43 @@ class LocalCluster:
 
     async def cancel_restore(self, name: str) -> None:
         """See `Cluster`."""
-        state = await self._state(name)
-        if state is None or state.finished:
-            return
-        plan = (await self._require(name)).plan
-        writes: dict[bytes, bytes | None] = {_plan_key(name): None, _state_key(name): None}
-        for _, table in plan.tables:
-            writes[codec.dropped_key(await self._catalog.new_oid())] = codec.encode(codec.Dropped(table))
-        await self._put(writes)
-        self._landings.pop(name, None)
+
+        async def cancel(transaction: Transaction) -> None:
+            state = await _locked_state(transaction, name)
+            if state is not None and not state.finished:
+                await self._remove(transaction, name, state)
+
+        await transact(self._coordinator, cancel)
         self._catalog.purge_wanted.set()
 
+    async def _remove(self, transaction: Transaction, name: str, state: _State) -> None:
+        """Remove a restore's state, and unless it is finished its plan and its rows."""
+        writes: dict[bytes, bytes | None] = {_state_key(name): None}
+        if not state.finished:
+            writes[_plan_key(name)] = None
+            for _, table in (await self._plan(name, state)).plan.tables:
+                writes[codec.dropped_key(await self._catalog.new_oid())] = codec.encode(codec.Dropped(table))
+        await put_locked(transaction, writes)
+        self._forget(name)
+
     async def cancel_abandoned(self) -> None:
-        """Remove what restores have left that nobody goes on with; until cancelled."""
+        """At the controller: remove what restores have left that nobody goes on with; until cancelled."""
         clock = self._instance.clock
         while True:
             await clock.sleep(LOOK_SECONDS)
             try:
                 for name, state in (await self._states()).items():
                     if state.expires_us < clock.wall_us():
-                        if state.finished:
-                            await self._put({_state_key(name): None})
-                        else:
-                            log.warning("a restore was given up: what it has written is removed")
-                            await self.cancel_restore(name)
+                        await transact(self._coordinator, partial(self._expire, name, state))
+                        self._catalog.purge_wanted.set()
             except DatabaseError as error:
                 log.debug("restores that were given up stay for now: %s", error)
+
+    async def _expire(self, name: str, state: _State, transaction: Transaction) -> None:
+        if await _locked_state(transaction, name) == state:
+            if not state.finished:
+                log.warning("a restore was given up: what it has written is removed")
+            await self._remove(transaction, name, state)
 
     # ---- what is written down --------------------------------------------------------------------
 
@@ -318,30 +306,34 @@ class LocalCluster:
             await transaction.rollback()
         return found
 
-    async def _find(self, name: str) -> _RunningRestore | None:
-        state = await self._state(name)
-        data = None if name in self._landings else await self._coordinator.read_latest(_plan_key(name))
-        if state is None or state.finished:
-            self._landings.pop(name, None)
-            return None
-        if data is not None:
-            self._landings[name] = _RunningRestore(_plan_decoder.decode(data), state.position)
-        return self._landings.get(name)
+    async def _plan(self, name: str, state: _State | None) -> _Planned:
+        """The plan that belongs to a state. Raises QueryError 55000 unless the restore is under way."""
+        attempt, known = _unfinished(state).attempt, self._plans.get(name)
+        if known is None or known.attempt != attempt:
+            data = await self._coordinator.read_latest(_plan_key(name))
+            if data is None:
+                raise _no_restore()
+            known = self._plans[name] = _planned(attempt, _plan_decoder.decode(data))
+        return known
 
-    async def _require(self, name: str) -> _RunningRestore:
-        found = await self._find(name)
-        if found is None:
-            raise QueryError("there is no such restore any more", "55000", hint="Begin it again.")
-        return found
+    def _forget(self, name: str) -> None:
+        self._plans.pop(name, None)
+        self._noted_ns.pop(name, None)
 
-    async def _put(self, writes: dict[bytes, bytes | None]) -> None:
-        transaction = self._coordinator.begin(Isolation.READ_COMMITTED)
-        try:
-            await put_locked(transaction, writes)
-        except BaseException:
-            await transaction.rollback()
-            raise
-        await transaction.commit()
+
+async def _locked_state(transaction: Transaction, name: str) -> _State | None:
+    [lock] = await transaction.lock([_state_key(name)], LockStrength.UPDATE, WaitPolicy.BLOCK)
+    return None if lock.value is None else _state_decoder.decode(lock.value)
+
+
+def _unfinished(state: _State | None) -> _State:
+    if state is None or state.finished:
+        raise _no_restore()
+    return state
+
+
+def _no_restore() -> QueryError:
+    return QueryError("there is no such restore any more", "55000", hint="Begin it again.")
 
 
 def _made(changes: Sequence[Change]) -> tuple[tuple[int, int], ...]:

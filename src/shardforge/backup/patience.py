@@ -1,4 +1,4 @@
-"""Calls that outlive a change of the leading node: each may be made again without harm."""
+"""Calls that outlive the loss of a node: each may be made again without harm."""
 
 from __future__ import annotations
 

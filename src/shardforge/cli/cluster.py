@@ -115,7 +115,7 @@ def shards(host: HostOption = DEFAULT_HOST, json_: JsonOption = False, watch: Wa
 
 @app.command()
 def events(host: HostOption = DEFAULT_HOST, json_: JsonOption = False, watch: WatchOption = False) -> None:
-    """What happened since the leading node began to."""
+    """What happened since the present controller began."""
     _show(host, as_json=json_, watch=watch, show=lambda found: [tables.events(found)])
 
 
@@ -161,7 +161,10 @@ def leave(
     ] = "shardforge",
     tls: Annotated[Path | None, typer.Option(help="The authorities to trust, a file; use TLS.")] = None,
 ) -> None:
-    """Move a node's replicas away, and then have it leave. Asked of any node, over gRPC."""
+    """Move a node's replicas away, and then have it leave. Asked of any node, over gRPC.
+
+    The first process of a machine takes the others along.
+    """
     from shardforge.client import connect  # other commands need no gRPC
 
     def ask() -> None:
@@ -204,7 +207,8 @@ def _take_out(ask: Callable[[], object], node: int, host: str) -> None:
             while True:
                 found = ask_status(host)
                 shards = found["shards"]
-                held = sum(node in (*s["voters"], *s["voters_outgoing"], *s["learners"]) for s in shards)
+                going = {one["id"] for one in found["nodes"] if node in (one["id"], one.get("machine"))}
+                held = sum(not going.isdisjoint((*s["voters"], *s["voters_outgoing"], *s["learners"])) for s in shards)
                 if task is None:
                     task = progress.add_task(f"node {node}: replicas moved away", total=len(shards))
                 progress.update(task, completed=len(shards) - held)

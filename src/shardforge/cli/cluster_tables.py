@@ -14,7 +14,7 @@ def summary(found: dict[str, Any]) -> Table:
     table = Table.grid(padding=(0, 2))
     serving = found["serving_node"]
     table.add_row("cluster", f"{found['cluster']} ({found['cluster_id']})")
-    table.add_row("serving", "nobody: read only" if serving is None else f"node {serving}")
+    table.add_row("controller", "nobody: read only" if serving is None else f"node {serving}")
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
     table.add_row("unavailable shards", str(found["unavailable_shards"]))
     for node in found["nodes"]:
@@ -28,7 +28,7 @@ def summary(found: dict[str, Any]) -> Table:
 
 def nodes(found: dict[str, Any]) -> Table:
     """A line a node. A machine's further processes stand below its first one."""
-    table = _wide("node", "address", "state", "votes", "alive", "serves", "holds", "leads", "silent")
+    table = _wide("node", "address", "state", "votes", "alive", "ctrl", "holds", "leads", "silent")
     for machine, node in sorted(((node.get("machine", node["id"]), node) for node in found["nodes"]), key=_order):
         table.add_row(
             str(node["id"]) if machine == node["id"] else f"└ {node['id']}",

@@ -5,6 +5,9 @@ no SQL and holds no data. Clients that connect while the first process starts ag
 
 A fork has all modules loaded, so a process is there again in a fraction of a second. For that the parent has one thread
 and no event loop.
+
+Every folder of a further process is started, also beyond N: it may hold the only replica of a shard. Such a process
+gets no clients, gives its replicas away, and leaves.
 """
 
 from __future__ import annotations
@@ -19,22 +22,29 @@ import socket
 import sys
 import time
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from pathlib import Path
 
 from shardforge.adapters.logs import console
-from shardforge.cli.process import EXIT_LEFT, READY, run_process
+from shardforge.cli.process import DRAIN, EXIT_LEFT, EXITED, LINK, MESSAGE, READY, run_process
 from shardforge.cluster.processes import Restarts, advertised, divided, settings_of
 from shardforge.config import Config, join_address, split_address
 from shardforge.errors import NetworkError
 from shardforge.ids import NodeId
+from shardforge.node.node import DRAIN_SECONDS
 from shardforge.server.listener import cannot_listen, open_sockets
+from shardforge.server.siblings import Siblings
+from shardforge.storage.damage import DamageError
+from shardforge.storage.layout import DataDirectory
+from shardforge.storage.process_folders import further_folders
 
 PORTS_MAX = 100
 """So many ports are tried for a further process."""
 PORT_MAX = 65535
 EXIT_FAILED = 1
+STOP_SECONDS = DRAIN_SECONDS + 2
+"""A process that takes longer for one step of stopping is killed, which loses nothing: a start is a recovery."""
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 log = logging.getLogger("shardforge.machine")
@@ -54,10 +64,13 @@ def serve_together(config: Config, seeds: Sequence[str]) -> int:
 class Process:
     """One of the machine's processes, from one start to the next."""
 
-    def __init__(self, number: int, config: Config, sockets: Sequence[socket.socket]) -> None:
+    def __init__(self, number: int, config: Config, sockets: Sequence[socket.socket], siblings: Siblings) -> None:
         self.number = number
         self.config = config
         self.sockets = sockets
+        self.siblings = siblings
+        self.surplus = number > config.cluster.processes_used
+        """Whether it runs only to give its replicas away."""
         self.line: socket.socket | None = None
         """While it runs."""
         self.node = NodeId(0)
@@ -86,6 +99,7 @@ class Process:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
         if self._id:
             theirs.close()
+            ours.setblocking(False)
             self.line = ours
             return
         code = EXIT_FAILED
@@ -97,7 +111,7 @@ class Process:
                     sock.close()  # or it would not be noticed that the parent has ended
             with contextlib.suppress(OSError):  # where there is no such file, its name stays
                 Path("/proc/self/comm").write_text(f"shardforge {self.number}", encoding="ascii")
-            code = run_process(self.config, seeds, self.sockets, machine, theirs)
+            code = run_process(self.config, seeds, self.sockets, machine, self.siblings, theirs)
         except BaseException:  # noqa: BLE001  # the parent's frames are below
             traceback.print_exc()
         finally:
@@ -122,39 +136,50 @@ class Process:
         """Link it to another process. Both serve."""
         near, far = socket.socketpair()
         with near, far:
-            for process, end in ((self, near), (other, far)):
-                assert process.line is not None, "it serves"
-                with contextlib.suppress(OSError):  # it has just ended, which the other one sees
-                    socket.send_fds(process.line, [b"l"], [end.fileno()])
+            self.tell(LINK, descriptors=[near.fileno()])
+            other.tell(LINK, descriptors=[far.fileno()])
 
-    def stop(self) -> None:
-        """Ask it to stop."""
-        os.kill(self._id, signal.SIGTERM)
+    def tell(self, kind: bytes, number: int = 0, descriptors: Sequence[int] = ()) -> None:
+        """Send it a message, if it serves."""
+        if self.line is not None and self.node:
+            with contextlib.suppress(OSError):  # it has just ended, or hangs
+                socket.send_fds(self.line, [MESSAGE.pack(kind, number)], descriptors)
+
+    def send_signal(self, number: int) -> None:
+        """Send it a signal, if it runs."""
+        if self.line is not None:
+            os.kill(self._id, number)
 
 
 class Machine:
     """All of them."""
 
     def __init__(self, config: Config, seeds: Sequence[str]) -> None:
-        """Listen. Raises NetworkError."""
+        """Listen. Raises NetworkError, StorageError."""
         count = config.cluster.processes_used
         config = divided(config, count)
+        path = Path(config.cluster.data_directory)
+        folders = further_folders(path)
+        numbers = sorted({*range(2, count + 1), *folders})
+        shared = Siblings.for_each_of(len(numbers) + 1)
         host, port = split_address(config.cluster.bind_address)
         sockets = _listening(host, port)
         port = first_port = sockets[0].getsockname()[1]
         self._seeds = seeds
         self._own_addresses = list(dict.fromkeys((advertised(config, port), join_address(host, port))))
-        self._first = Process(1, config, sockets)
+        self._first = Process(1, config, sockets, shared[0])
         self._others: list[Process] = []
-        for number in range(2, count + 1):
+        for number, siblings in zip(numbers, shared[1:], strict=True):
             sockets = _next_listening(host, port + 1, number)
             port = sockets[0].getsockname()[1]
-            self._others.append(Process(number, settings_of(config, number, port, first_port), sockets))
+            self._others.append(Process(number, settings_of(config, number, port, first_port), sockets, siblings))
         self._all = [self._first, *self._others]
-        self._node = NodeId(0)
-        """The first process's; 0: it has never served."""
+        self._node = _node_in(path)
+        """The first process's; 0: it is not known yet."""
+        self._later = [other for other in self._others if not (self._node and other.number in folders)]
+        """The processes that wait until they can join by the first one. The others have shards that it may need."""
+        self._has_served = False
         self._stopping = False
-        self._told_to_stop: set[Process] = set()
         self._exit_code = 0
 
     def run(self) -> int:
@@ -166,33 +191,53 @@ class Machine:
             signal.set_wakeup_fd(waking.fileno())
             for number in SIGNALS:
                 signal.signal(number, self._stop)
-            self._first.starts_at = 0.0
-            while not self._stopping or any(process.line for process in self._all):
-                self._act()
-                lines = {process.line: process for process in self._all if process.line is not None}
-                due = min(process.starts_at for process in self._all)
-                pause = None if self._stopping or due == inf else max(due - time.monotonic(), 0)
-                for sock in select.select([woken, *lines], [], [], pause)[0]:
-                    if sock is woken:
-                        woken.recv(1024)
-                    else:
-                        self._hear(lines[sock])
+            for process in self._all:
+                process.starts_at = inf if process in self._later else 0.0
+            while not self._stopping:
+                self._start_due()
+                if self._listen(min(process.starts_at for process in self._all), woken):
+                    woken.recv(1024)
+            self._stop_all()
             signal.set_wakeup_fd(-1)
         return self._exit_code
 
     def _stop(self, _number: int, _frame: object) -> None:
         self._stopping = True
 
-    def _act(self) -> None:
-        """Start what is due, or stop what runs."""
-        if self._stopping:
-            # The first one last: statements of the others' clients need it until they have ended.
-            running = [process for process in self._others if process.line] or [self._first]
-            for process in running:
-                if process.line and process not in self._told_to_stop:
-                    self._told_to_stop.add(process)
-                    process.stop()
-            return
+    def _stop_all(self) -> None:
+        """Let all clients go before any process stops, because a statement may need the shards of all of them.
+
+        The first process stops last: it may be the controller, which the others tell that they go.
+        """
+        for process in self._all:
+            process.tell(DRAIN)
+        self._wait_for(self._all, lambda process: not process.node)
+        for group in (self._others, [self._first]):
+            for process in group:
+                process.send_signal(signal.SIGTERM)
+            self._wait_for(group, lambda process: process.line is None)
+
+    def _wait_for(self, processes: Sequence[Process], done: Callable[[Process], bool]) -> None:
+        deadline = time.monotonic() + STOP_SECONDS
+        while late := [process for process in processes if not done(process)]:
+            if time.monotonic() >= deadline:
+                deadline = inf
+                for process in late:
+                    log.error("process %d does not stop, and is killed", process.number)
+                    process.send_signal(signal.SIGKILL)
+            self._listen(deadline)
+
+    def _listen(self, until: float, *more: socket.socket) -> bool:
+        """Hear what the processes say next; whether one of the `more` sockets can be read."""
+        lines = {process.line: process for process in self._all if process.line is not None}
+        pause = None if until == inf else max(until - time.monotonic(), 0)
+        readable = select.select([*more, *lines], [], [], pause)[0]
+        for sock in readable:
+            if sock in lines:
+                self._hear(lines[sock])
+        return any(sock in more for sock in readable)
+
+    def _start_due(self) -> None:
         for process in self._all:
             if process.starts_at <= time.monotonic():
                 seeds, machine = (self._seeds, None) if process is self._first else (self._own_addresses, self._node)
@@ -203,41 +248,63 @@ class Machine:
                     log.error("process %d cannot be started for %.1f s: %s", process.number, pause, error.strerror)
 
     def _hear(self, process: Process) -> None:
-        """A process says that it serves, or has ended."""
+        """A process says that it serves or that its clients have gone, or it has ended."""
         assert process.line is not None, "heard on it"
         try:
-            said = process.line.recv(READY.size)
+            said = process.line.recv(MESSAGE.size)
         except OSError:
             said = b""
-        if said:
-            process.node = NodeId(READY.unpack(said)[0])
-            self._introduce(process)
-        else:
+        if not said:
             self._has_ended(process, process.ended())
+            return
+        kind, number = MESSAGE.unpack(said)
+        process.node = NodeId(number if kind == READY else 0)
+        if self._stopping:
+            process.tell(DRAIN)  # it was still starting when the others were told
+        else:
+            self._introduce(process)
 
     def _introduce(self, process: Process) -> None:
         """A process serves: the first one may hand clients to it, or to all others."""
-        if process is not self._first:
+        if process.surplus:
+            log.info("process %d gives its replicas away: the machine has fewer processes now", process.number)
+        elif process is not self._first:
             log.info("process %d serves as node %d", process.number, process.node)
-        elif not self._node:
-            self._node = process.node
-            for other in self._others:
+        elif not self._has_served:
+            self._node, self._has_served = process.node, True
+            for other in self._later:
                 other.starts_at = 0.0
         for other in self._others if process is self._first else [process]:
-            if self._first.node and other.node:
+            if self._first.node and other.node and not other.surplus:
                 self._first.link(other)
 
     def _has_ended(self, process: Process, code: int) -> None:
+        start = process.siblings.ended()
+        reporter = next((other for other in self._all if other.node), None)
+        if start and reporter is not None:
+            reporter.tell(EXITED, start)
         if self._stopping:
             return
-        if process is self._first and (code == EXIT_LEFT or not self._node):
+        if process is self._first and (code == EXIT_LEFT or not self._has_served):
             self._exit_code = 0 if code == EXIT_LEFT else abs(code)  # it has said why it cannot begin
             self._stopping = True
         elif code == EXIT_LEFT:
-            log.warning("process %d has left the cluster. The next start of the machine has it again", process.number)
+            for sock in process.sockets:
+                sock.close()
+            again = "" if process.surplus else ". The next start of the machine has it again"
+            log.info("process %d has left the cluster%s", process.number, again)
         else:
             why = signal.Signals(-code).name if code < 0 else f"exit code {code}"
             log.error("process %d ended (%s). It starts again in %.1f s", process.number, why, process.put_off())
+
+
+def _node_in(path: Path) -> NodeId:
+    """The node of a data directory; 0: it is new, or has to repair its identity first. Raises StorageError."""
+    try:
+        known = DataDirectory.known(path)
+    except DamageError:
+        known = None
+    return NodeId(0 if known is None else known.node_id)
 
 
 def _listening(host: str, port: int) -> list[socket.socket]:

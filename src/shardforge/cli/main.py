@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -51,7 +52,7 @@ def start(
     ] = False,
     metrics_port: Annotated[int | None, typer.Option(help="Serve Prometheus metrics; 0 is off.")] = None,
     processes: Annotated[
-        str | None, typer.Option(help="How many processes run SQL here; auto: half of the cores.")
+        str | None, typer.Option(help="How many processes share the clients and shards; auto: half of the cores.")
     ] = None,
 ) -> None:
     """Start a node and serve until Ctrl-C or SIGTERM."""
@@ -65,13 +66,17 @@ def start(
     }
     try:
         settings = load(config, os.environ, {name: value for name, value in flags.items() if value is not None})
-        if settings.cluster.processes_used > 1:
+        from shardforge.storage.process_folders import further_folders  # other commands need none of the storage
+
+        had_more = settings.storage.engine != "memory" and further_folders(Path(settings.cluster.data_directory))
+        if settings.cluster.processes_used > 1 or had_more:
             from shardforge.cli.machine import serve_together
 
             raise typer.Exit(serve_together(settings, join or []))
         from shardforge.cli.serve import serve  # other commands need none of the server
+        from shardforge.node import Node
 
-        serve(settings, join or [])
+        serve(settings, partial(Node, seeds=join or []))
     except DatabaseError as error:
         fail(error)
 

@@ -1,95 +1,169 @@
-"""One of the processes of `shardforge start --processes N`, which its parent (`resources.py`) has forked.
+"""One of the processes of `shardforge start --processes N`, which its parent (`machine.py`) has forked.
 
-It is a node like any other. Its parent gives it sockets that listen, and links to the other processes, over a *line*:
-a pair of Unix sockets. When the line breaks, the parent has ended, and this process ends at once, as by a crash.
+It is a node like any other. It talks to its parent over a *line*: a pair of Unix sockets. When the line breaks, the
+parent has ended, and this process ends at once, as by a crash.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
-import shutil
 import socket
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from pathlib import Path
 from struct import Struct
+from typing import Any
 
 from shardforge.cli.output import EXIT_UNUSABLE, explain
 from shardforge.cli.serve import serve
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
-from shardforge.node import Node
+from shardforge.node.node import DRAIN_SECONDS, Node
 from shardforge.server.handover import Intake, Links
-from shardforge.storage.layout import DataDirectory
+from shardforge.server.siblings import Siblings
+from shardforge.storage.process_folders import is_foreign, number_of, retire
 
-READY = Struct("!I")
-"""The message that a process sends on its line once it serves: its node's id."""
+MESSAGE = Struct("!cQ")
+"""A message on a line: one of the following kinds, and a number."""
+READY = b"r"
+"""To the parent: this process runs, as the node with that id."""
+LINK = b"l"
+"""From the parent, with a socket that leads to another process."""
+EXITED = b"x"
+"""From the parent: the process with that number in the roster has ended."""
+DRAIN = b"d"
+"""From the parent: let the clients go, and go on serving shards. To the parent: they have gone."""
+
 EXIT_LEFT = 10
 """The node has left its cluster."""
 EXIT_ORPHANED = 11
+RETRY_SECONDS = 0.5
+
+log = logging.getLogger("shardforge.machine")
 
 
 def run_process(
-    config: Config, seeds: Sequence[str], sockets: Sequence[socket.socket], machine: NodeId | None, line: socket.socket
+    config: Config,
+    seeds: Sequence[str],
+    sockets: Sequence[socket.socket],
+    machine: NodeId | None,
+    siblings: Siblings,
+    line: socket.socket,
 ) -> int:
-    """Run a node until it is told to stop; the exit code. `machine` is the first process's node, unless this is it."""
-    joins: list[Callable[[socket.socket], object]] = []
-    threading.Thread(target=_watch, args=(line, joins), name="parent", daemon=True).start()
+    """Run a node until it is told to stop; the exit code.
+
+    Unless this is the first process, `machine` is that one's node, and `seeds` are its addresses.
+    """
+    folder = Path(config.cluster.data_directory)
+    listeners: list[Callable[..., object]] = []
+    threading.Thread(target=_watch, args=(line, listeners), name="parent", daemon=True).start()
 
     def ready(node: Node) -> None:
-        joins.append(_joining(node, machine))
-        line.sendall(READY.pack(node.id))
-
-    folder = Path(config.cluster.data_directory)
-    try:
+        child = Child(node, line)
+        listeners.append(partial(asyncio.get_running_loop().call_soon_threadsafe, child.hear))
         if machine is not None:
-            _forget_other_cluster(folder)
-        left = serve(config, seeds, sockets, machine, ready)
+            assert node.peering is not None, "started"
+            node.peering.network.set_address(machine, seeds[0])  # both may have other ports than last time
+            if number_of(folder) > config.cluster.processes_used:
+                child.leave()
+        line.sendall(MESSAGE.pack(READY, node.id))
+
+    try:
+        if machine is not None and is_foreign(folder):
+            _retire(folder)
+        left = serve(config, partial(Node, seeds=seeds, sockets=sockets, machine=machine, siblings=siblings), ready)
     except DatabaseError as error:
         explain(error)
         return EXIT_UNUSABLE
     if left and machine is not None:
-        shutil.rmtree(folder)
+        siblings.note_metrics_port(0, 0)
+        _retire(folder)
     return EXIT_LEFT if left else 0
 
 
-def _forget_other_cluster(folder: Path) -> None:
-    """Remove copies of what the first process had before it was made a cluster of its own (`shardforge recover`)."""
-    known, first = DataDirectory.known(folder), DataDirectory.known(folder.parent)
-    if known is not None and first is not None and known.cluster_id != first.cluster_id:
-        shutil.rmtree(folder)
+def _retire(folder: Path) -> None:
+    if kept := retire(folder):
+        log.warning("%s has replicas that the cluster does not use any more. They are kept in %s", folder.name, kept)
 
 
-def _joining(node: Node, machine: NodeId | None) -> Callable[[socket.socket], object]:
-    """The handler for a link to another process; may be called on any thread."""
-    server, loop = node.server, asyncio.get_running_loop()
-    assert server is not None, "started"
-    listener = server.listener
-    assert listener is not None, "started"
-    links = Links(server.client_count)
+class Child:
+    """Does on a node's event loop what the parent asks for."""
 
-    def join(link: socket.socket) -> None:
-        if machine is not None:
-            Intake(link, listener.take, server.client_count)
+    def __init__(self, node: Node, line: socket.socket) -> None:
+        assert node.server is not None, "started"
+        self._node = node
+        self._server = node.server
+        self._line = line
+        self._links = Links(node.server.client_count)
+        self._intake: Intake | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def hear(self, kind: bytes, number: int, descriptors: Sequence[int]) -> None:
+        """Act on a message of the parent."""
+        if kind == EXITED:
+            self._begin(self._report_exit(number))
+        elif kind == DRAIN:
+            self._begin(self._drain())
+        for descriptor in descriptors:
+            self._join(socket.socket(fileno=descriptor))
+
+    def leave(self) -> None:
+        """Have the cluster move this node's replicas away and dismiss it."""
+        self._begin(self._leave())
+
+    def _begin(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work, name="machine")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _join(self, link: socket.socket) -> None:
+        listener = self._server.listener
+        assert listener is not None, "started"
+        link.set_inheritable(False)
+        if self._node.machine is not None:
+            self._intake = Intake(link, listener.take, self._server.client_count)
         else:
-            listener.hand_on = links.hand_on
-            links.add(link)
+            listener.hand_on = self._links.hand_on
+            self._links.add(link)
 
-    return lambda link: loop.call_soon_threadsafe(join, link)
+    async def _report_exit(self, start: int) -> None:
+        assert self._node.services is not None, "started"
+        try:
+            await self._node.services.oracle.report_exit(start)
+        except DatabaseError as error:  # the controller finds it out a little later
+            log.debug("the end of a process could not be reported: %s", error)
+
+    async def _drain(self) -> None:
+        if self._intake is not None:
+            self._intake.close()
+        await self._server.drain(DRAIN_SECONDS)
+        self._line.sendall(MESSAGE.pack(DRAIN, 0))
+
+    async def _leave(self) -> None:
+        node = self._node
+        assert node.operations is not None, "started"
+        while True:
+            try:
+                return await node.operations.leave(node.id)
+            except DatabaseError as error:
+                log.debug("node %d cannot leave yet: %s", node.id, error)
+            await node.clock.sleep(RETRY_SECONDS)
 
 
-def _watch(line: socket.socket, joins: Sequence[Callable[[socket.socket], object]]) -> None:
-    """Take the links that the parent gives once this process is ready. End when the parent has ended."""
+def _watch(line: socket.socket, listeners: Sequence[Callable[..., object]]) -> None:
+    """Pass on what the parent says, which it does only after READY. End when the parent has ended."""
     while True:
         try:
-            said, links, _, _ = socket.recv_fds(line, 1, 1)
+            said, descriptors, _, _ = socket.recv_fds(line, MESSAGE.size, 1)
         except OSError:
-            said, links = b"", []
+            said, descriptors = b"", []
         if not said:
             os._exit(EXIT_ORPHANED)  # at once, so that the machine can be started again
-        for descriptor in links:
-            link = socket.socket(fileno=descriptor)
-            link.set_inheritable(False)
-            joins[0](link)
+        try:
+            listeners[0](*MESSAGE.unpack(said), descriptors)
+        except RuntimeError:  # the node has stopped, and its loop is closed
+            return

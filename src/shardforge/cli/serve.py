@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
-import socket
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from time import perf_counter
 
 import typer
@@ -18,9 +17,7 @@ from shardforge.adapters.collector import OldGarbage, keep_young_objects_few, re
 from shardforge.adapters.files import allow_many_files
 from shardforge.adapters.recursion import allow_deep_statements
 from shardforge.config import Config
-from shardforge.ids import NodeId
 from shardforge.node import Node
-from shardforge.node.membership.former_processes import forget_processes
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import SLICE_SECONDS, Scheduler
 from shardforge.scheduler.yielding import yield_now
@@ -29,17 +26,10 @@ from shardforge.sql.functions.registry import load_in_steps
 log = logging.getLogger("shardforge.node")
 
 
-def serve(
-    config: Config,
-    seeds: Sequence[str] = (),
-    sockets: Sequence[socket.socket] = (),
-    machine: NodeId | None = None,
-    ready: Callable[[Node], None] = lambda node: None,
-) -> bool:
-    """Run a node until SIGINT, SIGTERM or its leave; it joins the cluster of `seeds` if it is new.
+def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node], None] = lambda node: None) -> bool:
+    """Make a node, and run it until SIGINT, SIGTERM or its leave; whether it has left.
 
-    `sockets` and `machine` are as in `Node`. `ready` is called once, when the node runs. True: it has left.
-    Raises DatabaseError.
+    `ready` is called once, when the node runs. Raises DatabaseError.
     """
     allow_deep_statements()
     files = allow_many_files()
@@ -50,10 +40,10 @@ def serve(
     # A thread asks for the interpreter only after it has waited so long at a stretch, and each slice ends its wait.
     sys.setswitchinterval(SLICE_SECONDS / 2)
     with Alarm(scheduler), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_serve(lambda: Node(config, seeds=seeds, sockets=sockets, machine=machine), machine, ready))
+        return runner.run(_serve(lambda: make(config), ready))
 
 
-async def _serve(make: Callable[[], Node], machine: NodeId | None, ready: Callable[[Node], None]) -> bool:
+async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> bool:
     node, stopping = make(), asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -67,21 +57,19 @@ async def _serve(make: Callable[[], Node], machine: NodeId | None, ready: Callab
     stopped = asyncio.create_task(stopping.wait(), name="signals")
     assert node.admitting is not None, "started"
     warned = asyncio.create_task(node.admitting.warn_if_open(node.address[0], node.clock), name="warning")
-    forgotten: asyncio.Task[None] | None = None
-    if not machine:
+    if node.machine is None:
         host, port = node.address
         shown = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # compared, not bound
         typer.echo(f"ShardForge is ready. Connect with:\n\n    psql -h {shown} -p {port} -U shardforge shardforge\n")
-        forgotten = asyncio.create_task(forget_processes(node, node.config.cluster.processes_used), name="forgotten")
     for _ in load_in_steps():
         await yield_now()
     await asyncio.wait({stopped, dismissed}, return_when=asyncio.FIRST_COMPLETED)
     left = not stopped.done()
-    for task in filter(None, (stopped, dismissed, warned, forgotten)):
+    for task in (stopped, dismissed, warned):
         task.cancel()
     await node.stop()
     if not left or dismissed.result() is not None:
         return False
-    if not machine:
+    if node.machine is None:
         typer.echo(f"Node {node.id} has left the cluster. Its data directory is not needed any more.")
     return True

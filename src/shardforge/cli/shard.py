@@ -19,7 +19,7 @@ app = typer.Typer(
 
 SPLIT_SECONDS = 840.0
 MOVE_SECONDS = 960.0
-"""A little longer than the leading node gives it."""
+"""A little longer than the controller gives it."""
 
 
 @app.command()

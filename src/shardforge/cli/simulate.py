@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import typer
 
@@ -19,9 +19,13 @@ def simulate(
         str, typer.Option(help="register, append, bank, tickets, families, ddl and more, or all.")
     ] = "all",
     faults: Annotated[str, typer.Option(help="Kinds of faults, with commas between them; all or none.")] = "all",
-    nodes: Annotated[int, typer.Option(min=1, max=9, help="Nodes in the cluster.")] = 3,
+    nodes: Annotated[int, typer.Option(min=1, max=256, help="Nodes in the cluster.")] = 3,
     observers: Annotated[int, typer.Option(min=0, help="How many of them never vote.")] = 0,
-    anywhere: Annotated[bool, typer.Option(help="Clients are connected to all nodes, not only to the leader.")] = False,
+    traffic: Annotated[
+        int | None,
+        typer.Option(min=1, max=10_000, metavar="SHARDS", help="Count the messages of so many shards, without faults."),
+    ] = None,
+    anywhere: Annotated[bool, typer.Option(hidden=True, help="Without effect: clients are on all nodes.")] = False,
 ) -> None:
     """Simulate a cluster under faults. Exit code 1 when something is wrong; the same seed shows it again."""
     from shardforge.sim.faults import KINDS
@@ -32,6 +36,8 @@ def simulate(
     kinds = _chosen("--faults", faults, list(KINDS)) if faults != "none" else []
     if observers >= nodes:
         fail(QueryError("--observers: somebody has to vote", "22023"))
+    if traffic is not None:
+        _show_traffic(seed, nodes, traffic)
     wrong = 0
     for number in range(seed, seed + runs):
         for work in works:
@@ -43,7 +49,6 @@ def simulate(
                 faults=kinds,
                 nodes=nodes,
                 observers=observers,
-                anywhere=anywhere,
             )
             told = " ".join(f"{name} {times}" for name, times in sorted(report.answers.items()))
             typer.echo(
@@ -54,6 +59,25 @@ def simulate(
                 typer.echo(f"  {violation}")
             wrong += bool(report.violations)
     raise typer.Exit(1 if wrong else 0)
+
+
+def _show_traffic(seed: int, nodes: int, shards: int) -> NoReturn:
+    from shardforge.sim.traffic import measure
+
+    if nodes == 1:
+        fail(QueryError("--traffic: one node sends no messages", "22023"))
+    traffic = measure(seed, nodes, shards)
+    typer.echo(f"{nodes} nodes, {shards} shards: an even share is {1 / nodes:.3f}")
+    for phase in traffic.phases:
+        typer.echo(f"\n{phase.name}: {phase.seconds:.1f} s, {phase.transactions} transactions")
+        typer.echo(f"  {'kind':24}{'messages':>10}{'busiest node':>14}{'its share':>11}")
+        for method in ("", *phase.methods):
+            node, share = phase.busiest(method)
+            name = "controller" if node == phase.controller else str(node)
+            typer.echo(f"  {method or 'all':24}{phase.count(method):10}{name:>14}{share:11.3f}")
+    for violation in traffic.violations:
+        typer.echo(violation)
+    raise typer.Exit(1 if traffic.violations else 0)
 
 
 def _chosen(option: str, text: str, known: list[str]) -> list[str]:

@@ -16,6 +16,7 @@ from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.leaders import Transfer, transfers_of
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
 from shardforge.cluster.rebalance import Balance, byte_moves, movable, will_hold
+from shardforge.cluster.work import lone_shard, placed_by_work, work_moves
 from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
@@ -56,6 +57,12 @@ def check_move(view: View, shard: ShardState, move: Move, serving: NodeId, busy:
     silent = ({NodeId(node) for node in shard.members.voters} | {target}) - view.ready
     if silent:
         raise ConsensusError(f"node {min(silent)} does not answer", "55000", hint="Try again.")
+    if not view.allows(shard, source, target):
+        raise ConsensusError(
+            f"{name} cannot have a replica on node {target}",
+            "55000",
+            hint="A machine holds one replica of a shard, and that of the meta shard in its first process.",
+        )
     rest = [NodeId(node) for node in shard.members.voters if node != source]
     if view.crowd(target, rest) > view.crowd(source, rest):
         raise ConsensusError(
@@ -65,33 +72,31 @@ def check_move(view: View, shard: ShardState, move: Move, serving: NodeId, busy:
         )
 
 
-def scattering(
-    view: View,
-    shards: Sequence[ShardState],
-    under_way: Mapping[ShardId, Move],
-    serving: NodeId,
-) -> ScatterPlan:
+def scattering(view: View, shards: Sequence[ShardState], under_way: Mapping[ShardId, Move]) -> ScatterPlan:
     """Plan how to spread these shards evenly, whatever the thresholds and however lately they changed.
 
-    Bytes differ afterwards by about one shard, as far as places and moves under way allow. Shards that the leading node
-    votes in are led there, the others evenly.
+    Nodes differ afterwards by about one shard, as far as places and moves under way allow.
     """
-    shards = [shard for shard in shards if shard.id != META_SHARD]
+    if lone_shard(shards) is not None:
+        return ScatterPlan([], [])
     begun = dict.fromkeys(view.able, 0)
     goals = {shard.id: shard_goal(view, shard, begun, under_way[shard.id]) for shard in shards if shard.id in under_way}
-    balance = Balance(0.0, max((shard.size_bytes for shard in shards), default=0) // 2)
-    free = movable(view, shards, under_way)
-    others = [shard for shard in shards if shard not in free]
+    balance = Balance(0.0, max((shard.size_bytes for shard in shards if shard.id != META_SHARD), default=0) // 2)
+    free = {shard.id for shard in movable(view, shards, under_way)}
+    working = {shard.id for shard in placed_by_work(view, shards)}
     moves: list[Move] = []
     for _ in range(PASSES_MAX):
-        held = will_hold([*others, *free], goals, view.able)
-        found = {move.shard: move for move in byte_moves(view, free, held, balance, len(free))}
-        moves += found.values()
-        free = [_moved(shard, found[shard.id]) if shard.id in found else shard for shard in free]
-    moving = {move.shard for move in moves}
-    staying = [shard for shard in free if shard.id not in moving]
-    transfers = transfers_of(view, staying, {}, prefer=serving, threshold=0.0, resting=(), room=len(staying))
-    return ScatterPlan(moves, transfers)
+        large = [shard for shard in shards if shard.id not in working]
+        held = will_hold(large, goals, view.able)
+        found = byte_moves(view, [shard for shard in large if shard.id in free], held, balance, len(free))
+        found += work_moves(view, [shard for shard in shards if shard.id in working], goals, free, 0.0, len(free))
+        moves += found
+        made = {move.shard: move for move in found}
+        shards = [_moved(shard, made[shard.id]) if shard.id in made else shard for shard in shards]
+    free -= {move.shard for move in moves}
+    staying = [shard for shard in shards if shard.id in free]
+    room = 0 if lone_shard(staying) else len(staying)
+    return ScatterPlan(moves, transfers_of(view, staying, {}, threshold=0.0, resting=(), room=room))
 
 
 def _moved(shard: ShardState, move: Move) -> ShardState:

@@ -1,24 +1,27 @@
-"""Chooses each shard's leader: a node that goes on voting, a preferred one, or the voter with room for it.
+"""Chooses each shard's leader: a node that goes on voting, the shard's user, or the voter with room for it.
 
-A leader that is to lose its vote hands over first, to a voter that stays and answers. With a preferred node, every
-shard that has a voter there is led there: sessions run on that node, and read and write much cheaper what it leads
-itself. Other leaders are spread by load. Each counts for a little even at rest, and moves only between nodes that
-differ by more than the band, if that brings them nearer to each other by more than the load that moves.
-The meta shard's leader is the leading node; it is changed only when it must not vote any more.
-PURE.
+A leader that is to lose its vote hands over first, to a voter that stays and answers. A cluster's only data shard is
+led by the controller. A shard goes to its user if that is less busy than its leader. The others are spread by weight
+(`work.py`), between nodes that differ by more than the band, if that brings them nearer to each other by more than the
+weight that moves. Where the two nodes share no shard, a chain of nodes between them passes one on each.
+The meta shard's leader is the controller; it is changed only when it must not vote any more.
+PURE. Source: augmenting paths, as in bipartite matching.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from shardforge.cluster.goal import Goal
 from shardforge.cluster.placement import ShardState, View
+from shardforge.cluster.usage import BUSY
+from shardforge.cluster.work import lone_shard, stays_with_user, weights
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
-IDLE_LOAD = 1.0
-"""The load of an idle shard, in requests a second. With it, leaders are spread where nothing happens too."""
+SEARCHES_MAX = 4
+"""After so many nodes without a chain, a round looks only for single transfers: a search may visit every shard."""
 
 
 class Transfer(NamedTuple):
@@ -34,7 +37,6 @@ def transfers_of(
     shards: Sequence[ShardState],
     goals: Mapping[ShardId, Goal],
     *,
-    prefer: NodeId | None,
     threshold: float,
     resting: Collection[ShardId],
     room: int,
@@ -43,103 +45,90 @@ def transfers_of(
 
     A shard without a goal has its voters where they belong. `resting` shards are handed over only when they must be.
     """
-    forced, preferred, free = [], [], []
-    for shard in shards:
-        goal = goals.get(shard.id)
-        if shard.leader is None:
+    scales, lone = _Scales(view, shards), lone_shard(shards)
+    wanted: dict[NodeId, Transfer] = {}  # one for each node, which is busier afterwards
+    for shard in sorted(shards, key=lambda shard: (-shard.load, shard.id)):
+        leader, goal = shard.leader, goals.get(shard.id)
+        if leader is None:
             continue
-        if not _may_lead(view, shard, shard.leader, goal):
-            forced.append(shard)
-        elif shard.id == META_SHARD or shard.id in resting:
+        able = sorted((view.ready if goal is None else view.ready & goal.voters).intersection(shard.members.voters))
+        heirs = [node for node in able if node != leader and node not in shard.shunned]
+        if leader not in able:
+            if able:
+                scales.make(Transfer(shard.id, leader, min(heirs or able, key=scales.led.__getitem__)))
+        elif shard.id == META_SHARD or shard.id in resting or shard.occupied or shard.members.voters_outgoing:
             continue
-        elif prefer is not None and _may_lead(view, shard, prefer, goal):
-            if shard.leader != prefer:
-                preferred.append(Transfer(shard.id, shard.leader, prefer))
-        elif not shard.members.voters_outgoing:
-            free.append(shard)
-    led = _led(view, shards)
-    must = [_handed_over(view, shard, goals.get(shard.id), prefer, led) for shard in forced]
-    may = preferred[:room]
-    spread = _spread(view, free, goals, led, threshold, prefer, room - len(may))
-    return [transfer for transfer in must if transfer is not None] + may + spread
+        elif lone is not None:
+            if lone[1] in heirs:
+                wanted[lone[1]] = Transfer(shard.id, leader, lone[1])
+        elif shard.user in heirs and view.use_of(shard.user).busy < min(BUSY, view.use_of(leader).busy):
+            wanted.setdefault(shard.user, Transfer(shard.id, leader, shard.user))
+        elif not stays_with_user(view, shard, leader):
+            scales.offers[leader][shard.id] = heirs
+    most = len(scales.made) + room
+    for transfer in list(wanted.values())[:room]:
+        scales.make(transfer)
+    scales.spread(threshold, most)
+    return scales.made
 
 
-def weight(shard: ShardState) -> float:
-    """The weight of leading a shard."""
-    return shard.load + IDLE_LOAD
+class _Scales:
+    """The weight that each node leads, while transfers are chosen."""
 
+    def __init__(self, view: View, shards: Sequence[ShardState]) -> None:
+        self.made: list[Transfer] = []
+        self.led = dict.fromkeys(sorted(view.ready), 0.0)
+        self.offers: dict[NodeId, dict[ShardId, list[NodeId]]] = {node: {} for node in self.led}
+        """The shards that each node may hand over, the heaviest first, with the nodes that may take them."""
+        self._weight = weights(shards)
+        for shard in shards:
+            if shard.leader in self.led:
+                self.led[shard.leader] += self._weight[shard.id]
 
-def _may_lead(view: View, shard: ShardState, node: NodeId, goal: Goal | None) -> bool:
-    """Whether a node votes, goes on voting, and answers."""
-    return node in shard.members.voters and node in view.ready and (goal is None or node in goal.voters)
+    def make(self, transfer: Transfer) -> None:
+        """Count a transfer as made."""
+        shard, source, target = transfer
+        if source in self.led:
+            self.led[source] -= self._weight[shard]
+            self.offers[source].pop(shard, None)
+        self.led[target] += self._weight[shard]
+        self.made.append(transfer)
 
+    def spread(self, threshold: float, most: int) -> None:
+        """Relieve the heaviest nodes, until `most` transfers are made in all."""
+        led, sources = self.led, list(self.led)
+        band = threshold * sum(led.values()) / max(1, len(led))
+        while sources and len(self.made) < most:
+            source = max(sources, key=led.__getitem__)
+            if led[source] - min(led.values()) <= band:
+                return
+            chain = self._chain(source, band, most - len(self.made) if len(led) - len(sources) < SEARCHES_MAX else 1)
+            for transfer in chain:
+                self.make(transfer)
+            if not chain:
+                sources.remove(source)
 
-def _heir(
-    view: View,
-    shard: ShardState,
-    goal: Goal | None,
-    prefer: NodeId | None,
-    led: Mapping[NodeId, float],
-) -> NodeId | None:
-    """The best node to lead a shard; None if no node may."""
-    voters = (NodeId(node) for node in shard.members.voters)
-    able = [node for node in voters if _may_lead(view, shard, node, goal)]
-    return min(able, key=lambda node: (node != prefer, led[node], node), default=None)
-
-
-def _led(view: View, shards: Iterable[ShardState]) -> dict[NodeId, float]:
-    led = dict.fromkeys(sorted(view.ready), 0.0)
-    for shard in shards:
-        if shard.leader in led:
-            led[shard.leader] += weight(shard)
-    return led
-
-
-def _handed_over(
-    view: View,
-    shard: ShardState,
-    goal: Goal | None,
-    prefer: NodeId | None,
-    led: dict[NodeId, float],
-) -> Transfer | None:
-    heir = _heir(view, shard, goal, prefer, led)
-    if heir is None or shard.leader is None:
-        return None
-    _count(shard, shard.leader, heir, led)
-    return Transfer(shard.id, shard.leader, heir)
-
-
-def _count(shard: ShardState, source: NodeId, target: NodeId, led: dict[NodeId, float]) -> None:
-    if source in led:
-        led[source] -= weight(shard)
-    led[target] += weight(shard)
-
-
-def _spread(
-    view: View,
-    shards: Sequence[ShardState],
-    goals: Mapping[ShardId, Goal],
-    led: dict[NodeId, float],
-    threshold: float,
-    prefer: NodeId | None,
-    room: int,
-) -> list[Transfer]:
-    """Hand over from the busiest nodes, the heaviest shards first that help."""
-    others = {node: load for node, load in led.items() if node != prefer}
-    if not others or room <= 0:
+    def _chain(self, source: NodeId, band: float, longest: int) -> list[Transfer]:
+        """The fewest transfers that relieve a node, by a breadth-first search."""
+        led, seen = self.led, {source}
+        paths: deque[tuple[NodeId, list[Transfer]]] = deque([(source, [])])
+        while paths:
+            node, path = paths.popleft()
+            for shard, heirs in self.offers[node].items():
+                for heir in sorted(heirs, key=led.__getitem__):
+                    chain = [*path, Transfer(shard, node, heir)]
+                    if led[source] - led[heir] > band and self._helps(chain):
+                        return chain
+                    if heir not in seen and len(chain) < longest:
+                        seen.add(heir)
+                        paths.append((heir, chain))
         return []
-    band = threshold * sum(others.values()) / len(others)
-    least = min(led.values())
-    busy = [s for s in shards if s.leader is not None and led[s.leader] - least > band]
-    transfers: list[Transfer] = []
-    for shard in sorted(busy, key=lambda shard: (-weight(shard), shard.id)):
-        heir = _heir(view, shard, goals.get(shard.id), None, led)
-        if heir is None or shard.leader is None:
-            continue
-        gap, size = led[shard.leader] - led[heir], weight(shard)
-        if gap > band and gap - abs(gap - 2 * size) > size:
-            _count(shard, shard.leader, heir, led)
-            transfers.append(Transfer(shard.id, shard.leader, heir))
-            if len(transfers) >= room:
-                break
-    return transfers
+
+    def _helps(self, chain: Sequence[Transfer]) -> bool:
+        """Whether the sum of squares falls by more than noise could undo. For one transfer this is `worthwhile`."""
+        after: dict[NodeId, float] = {}
+        for shard, source, target in chain:
+            after[source] = after.get(source, self.led[source]) - self._weight[shard]
+            after[target] = after.get(target, self.led[target]) + self._weight[shard]
+        gain = sum(self.led[node] ** 2 - weight**2 for node, weight in after.items())
+        return gain > max(self._weight[transfer.shard] for transfer in chain) ** 2

@@ -1,7 +1,7 @@
 """Tracks whether nodes answer: each is alive, silent, or down for so long that others take its place.
 
-Silence is what the leading node did not hear while it listened. A node that was never heard counts from the moment
-at which listening began, so a new leading node takes nobody for lost; time in which this process stood still is not
+Silence is what the controller did not hear while it listened. A node that was never heard counts from the moment
+at which listening began, so a new controller takes nobody for lost; time in which this process stood still is not
 held against the others either. Only a node that was heard lately is alive: in between it is neither.
 PURE: the caller tells the time. Source: the failure detector of Raft's check-quorum, stretched to `down_after`.
 """

@@ -2,7 +2,8 @@
 
 A node's id is given once and never again, also when the node has left: its record stays, as `left`. A newcomer is known
 by the token of its request, so that a request that is repeated, because its answer was lost, gets the same id. Nobody
-goes unless those that stay, and answer now, are a majority of the voters that there will be then.
+goes unless those that stay, and answer now, are a majority of the voters that there will be then. Voters
+are counted by machines.
 PURE.
 """
 
@@ -43,6 +44,11 @@ class Member(msgspec.Struct, frozen=True):
     """The number of the process on its machine."""
 
     @property
+    def first(self) -> NodeId:
+        """The first process of its machine, which may be this node."""
+        return self.machine or self.id
+
+    @property
     def may_vote(self) -> bool:
         """Whether replicas that vote belong on it."""
         return self.state == ACTIVE and not self.observer
@@ -75,13 +81,27 @@ def present(members: Iterable[Member]) -> list[Member]:
     return sorted((m for m in members if m.state != LEFT), key=lambda member: member.id)
 
 
+def machine_count(members: Iterable[Member]) -> int:
+    """The number of machines that these members run on, without observers."""
+    return len({member.first for member in members if not member.observer})
+
+
+def like_its_machine(member: Member, members: Iterable[Member]) -> Member:
+    """A further process is an observer exactly if its first one is. Rows of earlier versions say that all are."""
+    first = next((one for one in members if one.id == member.machine), member)
+    return replace(member, observer=first.observer)
+
+
 def further(members: Iterable[Member], machine: NodeId) -> list[Member]:
     """The further processes of the machine whose first one is this node."""
     return [member for member in present(members) if member.machine == machine]
 
 
 def superseded(members: Iterable[Member], newcomer: Member) -> list[Member]:
-    """The members whose place a new process of their machine takes: it has their number, so their data is gone."""
+    """The members whose place a new process of their machine takes: it has their number, so their folder is gone.
+
+    They are drained like any node. So one that has the only replica of a shard stays a member until its folder is back.
+    """
     others = further(members, newcomer.machine) if newcomer.machine else []
     return [member for member in others if member.process == newcomer.process and member.id != newcomer.id]
 
@@ -133,15 +153,21 @@ def admit(
             hint="Leave cluster.node_id at 0, and the cluster chooses one.",
         )
     chosen = wanted or max(taken, default=0) + 1
-    return Member(NodeId(chosen), address, ACTIVE, token, version, now_us, observer, locality, machine, process)
+    # A process that starts while its machine leaves would get replicas, and then stop with the machine.
+    state = DRAINING if any(one.id == machine and one.state != ACTIVE for one in members) else ACTIVE
+    member = Member(NodeId(chosen), address, state, token, version, now_us, observer, locality, machine, process)
+    return like_its_machine(member, members)
 
 
 def drained(members: Sequence[Member], node: NodeId, factor: int, alive: Collection[NodeId]) -> Member:
-    """The record of a node that is to leave. Raises QueryError 42704, ConsensusError 55000."""
+    """The record of a node that is to leave. A first process takes its machine along.
+
+    Raises: QueryError 42704, ConsensusError 55000.
+    """
     member = _existing(members, node)
     if member.state != ACTIVE:
         return member
-    rest = [m.id for m in members if m.id != node and m.may_vote]
+    rest = [m.id for m in members if m.id != node and m.may_vote and not m.machine]
     if not rest:
         raise ConsensusError(
             f"node {node} is the last one of the cluster that may vote",

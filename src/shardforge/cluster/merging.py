@@ -16,7 +16,7 @@ from shardforge.ids import META_SHARD, ShardId
 SMALL_SHARE = 0.25
 """A shard is small below this share of `max_shard_size`."""
 QUIET_SHARE = 0.5
-"""A shard is quiet below this share of `max_shard_load`."""
+"""A shard is quiet below this share of the load at which it may be split."""
 
 
 class Limits(NamedTuple):
@@ -25,7 +25,7 @@ class Limits(NamedTuple):
     size: int
     """Bytes of one shard: `max_shard_size`."""
     load: float
-    """Requests a second of one shard: `max_shard_load`; 0: any."""
+    """Requests a second at which a shard may be split; 0: any."""
     copied: int
     """Bytes of the right one, which is copied."""
 

@@ -1,7 +1,9 @@
 """Where the replicas of one shard belong: what breaks a rule, what is better, and the goal that follows.
 
-Every shard has `replication.factor` voters of its own. The meta shard has five where five nodes can vote, because
-nothing is served without it. A node's locality is a list of tags from the widest to the narrowest place
+Every shard has `replication.factor` voters, each on another machine, as far as there are machines. Only a move between
+two processes of a machine has two replicas there for a moment. The meta shard stays with first processes, and has five
+voters where five machines can vote, because nothing is served without it.
+A node's locality is a list of tags from the widest to the narrowest place
 ("zone=a,host=h1"); two nodes share as much as their lists begin alike, and a node without tags shares nothing.
 Replicas are *crowded* where pairs of them share a place, counted place by place, the widest first: so losing the
 widest place costs as few votes as possible, and a majority only where nothing else is possible.
@@ -18,7 +20,8 @@ from typing import NamedTuple
 
 from shardforge.cluster.goal import Goal, nodes_of, voters_of
 from shardforge.cluster.liveness import Sight
-from shardforge.cluster.members import ACTIVE, Member, odd, present
+from shardforge.cluster.members import ACTIVE, Member, machine_count, odd, present
+from shardforge.cluster.usage import ProcessUse
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
 
@@ -36,7 +39,17 @@ class ShardState(NamedTuple):
     leader: NodeId | None = None
     size_bytes: int = 0
     load: float = 0.0
-    """Reads and writes a second."""
+    """Requests a second."""
+    own_share: float = 0.0
+    """The share of them that the leader's own clients send."""
+    user: NodeId | None = None
+    """The node that has sent most of them for a while."""
+    occupied: bool = False
+    """Whether a load or a large transaction is under way, which a change of the leader would end."""
+    shunned: frozenset[NodeId] = frozenset()
+    """The voters that should not become its leader: their replica has a problem, or they gave it away lately."""
+    arrived: frozenset[NodeId] = frozenset()
+    """The voters that got their replica lately, and keep it for now."""
 
 
 class Move(NamedTuple):
@@ -54,13 +67,14 @@ def places(locality: str) -> tuple[str, ...]:
 
 
 class _Places(dict[NodeId, tuple[str, ...]]):
-    """Where each node stands, as many places for each; what a locality does not name is the node's own."""
+    """Where each node stands, as many places for each; what a locality does not name is the machine's own."""
 
-    def __init__(self, named: Mapping[NodeId, tuple[str, ...]]) -> None:
+    def __init__(self, members: Sequence[Member]) -> None:
         super().__init__()
-        self.depth = max(map(len, named.values()), default=0)
-        for node, known in named.items():
-            self[node] = known + self[node][len(known) :]
+        named = [places(member.locality) for member in members]
+        self.depth = max(map(len, named), default=0) + any(member.machine for member in members)
+        for member, known in zip(members, named, strict=True):
+            self[member.id] = known + (f"node={member.first}",) * (self.depth - len(known))
 
     def __missing__(self, node: NodeId) -> tuple[str, ...]:
         return (f"node={node}",) * self.depth
@@ -70,21 +84,31 @@ class View:
     """The nodes at one moment, as far as placement asks."""
 
     def __init__(
-        self, members: Iterable[Member], sight: Sight, factor: int, full: Collection[NodeId] = frozenset()
+        self,
+        members: Iterable[Member],
+        sight: Sight,
+        factor: int,
+        full: Collection[NodeId] = frozenset(),
+        use: Mapping[NodeId, ProcessUse] | None = None,
     ) -> None:
         """`full`: nodes whose disks are: they get nothing more, and lead nothing that another can lead."""
         known = present(members)
         active = [member for member in known if member.state == ACTIVE]
         self.known = frozenset(member.id for member in known)
         self.sight = sight
-        self.factor = factor
+        self.use = use or {}
+        self._copies = max(1, min(factor, machine_count(active)))
+        self.factor = factor = odd(self._copies)
+        """The voters of a shard. Where an even number of machines is too few, one more replica only learns."""
+        self._further = {member.id: member.machine for member in known if member.machine}
         self.able = frozenset(member.id for member in active if not member.observer)
         """The nodes on which voters belong."""
+        self._firsts = self.able.difference(self._further)
         self.up = self.able - sight.down
         self.ready = (self.able & sight.alive) - frozenset(full)
         """The nodes that a replica may be moved to."""
         self.observers = frozenset(member.id for member in active if member.observer)
-        self.places = _Places({member.id: places(member.locality) for member in active})
+        self.places = _Places(active)
         self._depth = self.places.depth
         self._wanted = frozenset(self.observers - sight.down)
         self._meta_voters = META_VOTERS if self._five_are_safer() else factor
@@ -94,8 +118,8 @@ class View:
         """How crowded so many voters have to be."""
 
     def _five_are_safer(self) -> bool:
-        """Whether five voters bear two lost nodes, and the loss of each place that `factor` voters would bear."""
-        if not 1 < self.factor < META_VOTERS <= len(self.able):
+        """Whether five voters bear two lost machines, and the loss of each place that `factor` voters would bear."""
+        if not 1 < self.factor < META_VOTERS <= len(self._firsts):
             return False
         return self._bears_loss(META_VOTERS) >= self._bears_loss(self.factor)
 
@@ -103,14 +127,47 @@ class View:
         """For each width of places, the widest first: whether the best voters keep a majority without any one."""
         chosen: list[NodeId] = []
         for _ in range(count):  # not by `choose`: the number of voters must not change with who answers
-            chosen.append(min(self.able - {*chosen}, key=lambda node: (self.crowd(node, chosen), node)))
+            chosen.append(min(self._firsts - {*chosen}, key=lambda node: (self.crowd(node, chosen), node)))
         crowds = [self.crowd(node, chosen) for node in chosen]
         return [all(2 * (others + 1) < count for others in width) for width in zip(*crowds, strict=True)]
 
     def voters_wanted(self, shard: ShardState) -> int:
-        """How many voters a shard is to have. The meta shard grows to five only while five nodes answer."""
-        may_grow = len(self.ready) >= META_VOTERS or len(shard.members.voters) > self.factor
+        """How many voters a shard is to have. The meta shard grows to five only while five machines answer."""
+        may_grow = len(self.ready & self._firsts) >= META_VOTERS or len(shard.members.voters) > self.factor
         return self._meta_voters if shard.id == META_SHARD and may_grow else self.factor
+
+    def copies_wanted(self, shard: ShardState) -> int:
+        """How many replicas a shard is to have besides those of observers."""
+        return max(self._copies, self.voters_wanted(shard))
+
+    def machine_of(self, node: NodeId) -> NodeId:
+        """The first process of a node's machine."""
+        return self._further.get(node, node)
+
+    def homes(self, shard: ShardState) -> frozenset[NodeId]:
+        """The nodes that may vote in a shard. Further processes come and go, and need the meta shard for both."""
+        return self._firsts if shard.id == META_SHARD else self.able
+
+    def apart(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+        """The nodes in their order, without those that share a machine with an earlier one."""
+        found: dict[NodeId, NodeId] = {}
+        for node in nodes:
+            found.setdefault(self.machine_of(node), node)
+        return list(found.values())
+
+    def allows(self, shard: ShardState, source: NodeId, target: NodeId) -> bool:
+        """Whether a shard's replica may move: no other one is on the target's machine."""
+        taken = {self.machine_of(node) for node in nodes_of(shard.members) - {source}}
+        return target != source and target in self.homes(shard) and self.machine_of(target) not in taken
+
+    def suits(self, shard: ShardState, source: NodeId, target: NodeId) -> bool:
+        """Whether a replica may move, and its shard is no more crowded then."""
+        rest = [NodeId(node) for node in shard.members.voters if node != source]
+        return self.allows(shard, source, target) and self.crowd(target, rest) <= self.crowd(source, rest)
+
+    def use_of(self, node: NodeId) -> ProcessUse:
+        """How busy a node is."""
+        return self.use.get(node, ProcessUse())
 
     def crowd(self, node: NodeId, others: Iterable[NodeId]) -> Crowding:
         """How many of the others share each of a node's places."""
@@ -136,12 +193,15 @@ class View:
     def settled(self, shard: ShardState) -> bool:
         """Whether nothing but moves is to be done: all its voters are there and up, as are the observers."""
         members = shard.members
+        holders = nodes_of(members) - self.observers
         return (
             not members.voters_outgoing
             and len(members.voters) == self.voters_wanted(shard)
             and self.up.issuperset(members.voters)
             and self._wanted.issubset(members.learners)
-            and self.observers.issuperset(members.learners)
+            and len(holders) == len(self.apart(holders)) == self.copies_wanted(shard)
+            and holders <= self.up
+            and holders <= self.homes(shard)
         )
 
 
@@ -153,13 +213,14 @@ def choose(
     held: Mapping[NodeId, int],
     holders: Collection[NodeId] = (),
 ) -> list[NodeId]:
-    """The best nodes beside those taken, best first: least crowded, then least full, then the lowest id.
+    """The best nodes of other machines, best first: least crowded, then least full, then the lowest id.
 
     A node that holds the shard already is preferred to one as little crowded; one that is silent and does not hold it
     comes last.
     """
     chosen = list(taken)
-    left = set(candidates) - set(taken)
+    machines = {view.machine_of(node) for node in taken}
+    left = [node for node in candidates if view.machine_of(node) not in machines]
 
     def preference(node: NodeId) -> tuple[bool, Crowding, bool, int, NodeId]:
         holds = node in holders
@@ -168,7 +229,7 @@ def choose(
 
     while left and len(chosen) < len(taken) + count:
         best = min(left, key=preference)
-        left.remove(best)
+        left = [node for node in left if view.machine_of(node) != view.machine_of(best)]
         chosen.append(best)
     return chosen[len(taken) :]
 
@@ -178,21 +239,22 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
 
     A move counts as long as the shard has all its voters without it. A voter that is down keeps its vote unless another
     takes its place, because fewer voters would bear fewer losses, but only as long as those that are not down
-    outnumber it.
+    outnumber it. A shard whose voters are all down has no goal: only they have its data.
     """
-    members, factor = shard.members, view.voters_wanted(shard)
+    members, factor, homes = shard.members, view.copies_wanted(shard), view.homes(shard)
     voters, holders = voters_of(members), nodes_of(members)
     stay = _stay(view, shard, factor, held)
-    up = stay + choose(view, stay, view.up, factor - len(stay), held, holders)
-    lost = sorted(view.able & view.sight.down & holders, key=lambda n: (n not in voters, n))
-    lost = lost[: factor - len(up)]
+    up = stay + choose(view, stay, view.up & homes, factor - len(stay), held, holders)
+    lost = sorted(homes & view.sight.down & holders, key=lambda n: (n not in voters, n))
+    lost = view.apart(up + lost)[len(up) : factor]
     voting = up + [node for node in lost if node in voters]
     chosen = voting[: min(odd(len(voting)), max(0, 2 * len(up) - 1))]
-    if not chosen:
+    if not chosen or (voters and voters <= view.sight.down):
         return Goal(frozenset(), frozenset())
-    if len(stay) == factor and move is not None and _possible(view, move, chosen):
-        chosen = [node for node in chosen if node != move.source] + [move.target]
-        up = chosen
+    if len(stay) == odd(factor) and move is not None and move.source in chosen and move.target in view.up & homes:
+        moved = [node for node in up if node != move.source] + [move.target]
+        if view.apart(moved) == moved:
+            chosen, up = [node for node in chosen if node != move.source] + [move.target], moved
     observers = {node for node in view.observers if node not in view.sight.down or node in holders}
     return Goal(frozenset(chosen), frozenset(up + lost) - frozenset(chosen) | observers)
 
@@ -204,13 +266,10 @@ def _stay(view: View, shard: ShardState, factor: int, held: Mapping[NodeId, int]
     def preference(node: NodeId) -> tuple[bool, bool, NodeId]:
         return node not in view.sight.alive, node != leader, node
 
-    incoming = sorted(view.up & {NodeId(node) for node in members.voters}, key=preference)
-    outgoing = sorted(view.up & voters_of(members) - set(incoming), key=preference)
+    up = view.up & view.homes(shard)
+    incoming = view.apart(sorted(up & {NodeId(node) for node in members.voters}, key=preference))
+    outgoing = sorted(up & voters_of(members) - set(incoming), key=preference)
     if len(incoming) <= factor:
-        return (incoming + outgoing)[:factor]
+        return view.apart(incoming + outgoing)[:factor]
     first = [node for node in incoming if node == leader]
     return first + choose(view, first, incoming, factor - len(first), held, incoming)
-
-
-def _possible(view: View, move: Move, chosen: Collection[NodeId]) -> bool:
-    return move.source in chosen and move.target not in chosen and move.target in view.up

@@ -2,7 +2,7 @@
 
 Repairs come before moves, and of the repairs those of shards that have the fewest voters left. At most `moves_max`
 shards get a new copy at a time, whatever for; copies under way go on, the others wait. Changes that copy nothing
-(votes, removals) wait for nobody. What is forgotten when the leading node goes is no loss: a copy that was begun is
+(votes, removals) wait for nobody. What is forgotten when the controller goes is no loss: a copy that was begun is
 removed, or is the first choice where one is missing.
 PURE: the caller tells the time.
 """
@@ -10,16 +10,24 @@ PURE: the caller tells the time.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from shardforge.cluster.goal import Goal, nodes_of, voters_of
 from shardforge.cluster.leaders import Transfer, transfers_of
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
 from shardforge.cluster.rebalance import Balance, byte_moves, movable, spread_moves, will_hold
+from shardforge.cluster.work import lone_shard, placed_by_work, work_moves
 from shardforge.ids import NodeId, ShardId
 
 REST_SECONDS = 60.0
-"""A shard is left alone for this long after it was moved, split, merged or handed over."""
+"""A shard is left alone for this long after it was moved, split or merged.
+
+Work has to be spread sooner, and in several steps. So a step that spreads work is only not undone for this long.
+"""
+TRANSFER_SECONDS = 2.0
+"""A transfer that the reports do not show after so long has failed."""
+QUICK_SECONDS = 5.0
+"""A small shard moves within this time."""
 MOVE_SECONDS = 900.0
 """A move that takes longer is given up."""
 
@@ -35,12 +43,26 @@ class History:
         self._began_at: dict[ShardId, float] = {}
         self._touched_at: dict[ShardId, float] = {}
         self._led_at: dict[ShardId, float] = {}
+        self.transfers: dict[Transfer, float] = {}
+        """The transfers that the reports do not show yet, and when each began."""
+        self._arrived: dict[Move, float] = {}
+        self._given: dict[Transfer, float] = {}
 
     def begin(self, moves: Iterable[Move], now: float) -> None:
         """Moves begin."""
         for move in moves:
             self.under_way[move.shard] = move
             self._began_at[move.shard] = now
+
+    def spread(self, moves: Iterable[Move], now: float) -> None:
+        """These moves spread work: only their new replicas rest."""
+        self._arrived.update(dict.fromkeys(moves, now))
+
+    def release(self, shard: ShardId) -> None:
+        """A shard was split for its load, so it may go anywhere at once."""
+        self._touched_at.pop(shard, None)
+        self._arrived = {move: at for move, at in self._arrived.items() if move.shard != shard}
+        self._given = {transfer: at for transfer, at in self._given.items() if transfer.shard != shard}
 
     def begin_asked(self, moves_max: int, now: float) -> list[Move]:
         """Begin moves that people asked for, while fewer than `moves_max` are under way."""
@@ -57,7 +79,7 @@ class History:
         self._touched_at[shard] = now
 
     def hand_over(self, shard: ShardId, now: float) -> None:
-        """A shard's leadership is handed over."""
+        """A shard is given a leader that the plan did not choose."""
         self._led_at[shard] = now
 
     def settle(self, view: View, shards: Mapping[ShardId, ShardState], now: float) -> None:
@@ -70,10 +92,29 @@ class History:
             late = now - self._began_at[move.shard] > MOVE_SECONDS
             if late or (shard is not None and _over(view, shard, move)):
                 del self.under_way[move.shard], self._began_at[move.shard]
-                self.touch(move.shard, now)
-        for known in (self._touched_at, self._led_at):
+                if move in self._arrived and not late:
+                    self._arrived[move] = now
+                else:
+                    self.touch(move.shard, now)
+        for transfer, began in list(self.transfers.items()):
+            shard = shards.get(transfer.shard)
+            if shard is not None and shard.leader == transfer.target:
+                self._given[transfer] = self.transfers.pop(transfer)
+            elif now - began > TRANSFER_SECONDS:
+                del self.transfers[transfer]
+        kept: list[dict[Any, float]] = [self._touched_at, self._led_at, self._arrived, self._given]
+        for known in kept:
             for old in [s for s, at in known.items() if now - at > self._rest_seconds]:
                 del known[old]
+
+    def recall(self, shards: dict[ShardId, ShardState]) -> None:
+        """Note in the shards' states which steps are not to be undone."""
+        for number, _, target in self._arrived:
+            if shard := shards.get(number):
+                shards[number] = shard._replace(arrived=shard.arrived | {target})
+        for number, source, _ in self._given:
+            if shard := shards.get(number):
+                shards[number] = shard._replace(shunned=shard.shunned | {source})
 
     def keep(self, there: Collection[ShardId]) -> None:
         """Forget the moves of shards that are not there any more."""
@@ -88,6 +129,11 @@ class History:
     def resting(self) -> set[ShardId]:
         """Shards whose replicas are left alone."""
         return {*self._touched_at, *self.moving()}
+
+    def calm(self, now: float) -> bool:
+        """Whether leaders can be spread: no transfer is under way, and no quick move that will change the choices."""
+        spreading = (move.shard for move in self.under_way.values() if move in self._arrived)
+        return not self.transfers and all(now - self._began_at[shard] > QUICK_SECONDS for shard in spreading)
 
     def resting_leaders(self) -> set[ShardId]:
         """Shards whose leader is left alone."""
@@ -109,8 +155,10 @@ class Settings(NamedTuple):
     moves_max: int = 4
     """Shards that get a new copy at a time."""
     transfers_max: int = 8
-    """Leaderships handed over in one round for the sake of balance."""
+    """Leaderships handed over in one round for the sake of balance. With 0, no replica moves for work either."""
     rest_seconds: float = REST_SECONDS
+    balancing: bool = True
+    """Whether anything moves for the sake of balance."""
 
 
 class Plan(NamedTuple):
@@ -131,15 +179,17 @@ def plan_of(
     settings: Settings,
     now: float,
     *,
-    prefer: NodeId | None = None,
     balancing: bool = True,
 ) -> Plan:
     """The plan of one round; moves that begin are noted in the history. Without `balancing` only repairs are planned.
 
-    Cost: a look at every shard; balancing looks at every replica as well, so every few seconds is enough.
+    Balancing needs all shards of the cluster.
     """
+    balancing &= settings.balancing
     by_id = {shard.id: shard for shard in shards}
     history.settle(view, by_id, now)
+    history.recall(by_id)
+    shards = list(by_id.values())
     moves = history.begin_asked(settings.moves_max, now)
     held = will_hold(shards, {}, view.able)
     goals = _goals(view, shards, history.under_way, held)
@@ -147,9 +197,9 @@ def plan_of(
     copying.sort(key=lambda shard: _urgency(view, shard, goals[shard.id]))
     for shard in copying[settings.moves_max :]:
         del goals[shard.id]
-    if balancing:
-        room = max(0, settings.moves_max - len(copying))
-        found = _moves(view, movable(view, shards, history.resting()), held, settings, room)
+    room = settings.moves_max - len(copying)
+    if balancing and room > 0 and not history.asked:
+        found = _moves(view, shards, goals, held, history, settings, room, now)
         history.begin(found, now)
         goals.update((m.shard, shard_goal(view, by_id[m.shard], held, m)) for m in found)
         moves += found
@@ -157,13 +207,12 @@ def plan_of(
         view,
         shards,
         goals,
-        prefer=prefer,
         threshold=settings.balance.threshold,
         resting=history.resting_leaders(),
-        room=settings.transfers_max if balancing else 0,
+        room=settings.transfers_max if balancing and history.calm(now) else 0,
     )
     for transfer in transfers:
-        history.hand_over(transfer.shard, now)
+        history.transfers.setdefault(transfer, now)
     return Plan(goals, moves, transfers)
 
 
@@ -211,17 +260,28 @@ def _urgency(view: View, shard: ShardState, goal: Goal) -> tuple[bool, int, int,
 def _moves(
     view: View,
     shards: Sequence[ShardState],
+    goals: Mapping[ShardId, Goal],
     held: Mapping[NodeId, int],
+    history: History,
     settings: Settings,
     room: int,
+    now: float,
 ) -> list[Move]:
-    """Moves that begin now."""
-    moves = spread_moves(view, shards, held, room)
-    moving = {move.shard: move for move in moves}
-    full = dict(held)
-    for shard in shards:
-        if shard.id in moving:
-            full[moving[shard.id].source] -= shard.size_bytes
-            full[moving[shard.id].target] += shard.size_bytes
-    rest = [shard for shard in shards if shard.id not in moving]
-    return moves + byte_moves(view, rest, full, settings.balance, room - len(moves))
+    """Moves that begin now, all for one reason: crowded replicas, or else work, or else bytes."""
+    free = movable(view, shards, history.resting())
+    if moves := spread_moves(view, free, held, room):
+        return moves
+    balance = settings.balance
+    if not settings.transfers_max:
+        return byte_moves(view, free, held, balance, room)
+    if (lone := lone_shard(shards)) is not None:
+        shard, controller = lone
+        sources = sorted(voters_of(shard.members), key=lambda node: (node == shard.leader, node))
+        moves = [Move(shard.id, node, controller) for node in sources if view.suits(shard, node, controller)]
+        return moves[:1] if shard in free and controller in view.ready else []
+    working = placed_by_work(view, shards)
+    if moves := work_moves(view, working, goals, {shard.id for shard in free}, balance.threshold, room):
+        history.spread(moves, now)
+        return moves
+    taken = {shard.id for shard in working}
+    return byte_moves(view, [shard for shard in free if shard.id not in taken], held, balance, room)

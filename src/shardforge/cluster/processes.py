@@ -1,7 +1,7 @@
 """How the processes of one machine share what it has, and how long one that has ended is left alone.
 
-The first process is the node that the machine would be with only one. Each further one is an observer, whose data
-directory is inside the first one's. Nothing is lost with it.
+The first process is the node that the machine would be with only one. Each further one is a node too, with a share
+of the machine's replicas in a folder inside the first one's (`storage/process_folders.py`).
 PURE.
 """
 
@@ -11,8 +11,6 @@ from dataclasses import replace
 
 from shardforge.config import MIB, Config, join_address, split_address
 
-FOLDER = "process_"
-"""How the folders of further processes begin."""
 PAUSE_SECONDS_MIN = 0.1
 PAUSE_SECONDS_MAX = 30.0
 WELL_SECONDS = 60.0
@@ -20,14 +18,18 @@ WELL_SECONDS = 60.0
 
 
 def divided(config: Config, count: int) -> Config:
-    """The settings of each of `count` processes: the memory that they name is the machine's."""
+    """The settings of each of `count` processes: the memory that they name is the machine's.
+
+    The columnar copy keeps all of its memory, because only the first process has one.
+    """
     storage = replace(
         config.storage,
         block_cache_size=max(config.storage.block_cache_size // count, MIB),
         write_buffer_size=max(config.storage.write_buffer_size // count, MIB),
     )
     sql = replace(config.sql, transaction_memory=max(config.sql.transaction_bytes // count, 16 * MIB))
-    return replace(config, storage=storage, sql=sql)
+    vectors = replace(config.vectors, memory=max(config.vectors.memory_bytes // count, MIB))
+    return replace(config, storage=storage, sql=sql, vectors=vectors)
 
 
 def advertised(config: Config, port: int) -> str:
@@ -47,13 +49,14 @@ def settings_of(config: Config, number: int, port: int, first_port: int) -> Conf
     own = replace(
         cluster,
         node_id=0,
-        observer=True,
         bind_address=join_address(host, port),
         advertise_address=advertise,
-        data_directory=f"{cluster.data_directory}/{FOLDER}{number}",
+        data_directory=f"{cluster.data_directory}/process_{number}",
     )
     monitoring = config.monitoring
-    if monitoring.metrics_port:
+    if number > cluster.processes_used:  # it only gives its replicas away, and the port may be another's by now
+        monitoring = replace(monitoring, metrics_port=0)
+    elif monitoring.metrics_port:
         monitoring = replace(monitoring, metrics_port=monitoring.metrics_port + number - 1)
     return replace(config, cluster=own, monitoring=monitoring)
 
@@ -71,14 +74,3 @@ class Restarts:
         pause = self._pause
         self._pause = min(max(2 * pause, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)
         return pause
-
-
-def number_of(folder: str) -> int:
-    """The number of the process whose folder has this name; 0: none has."""
-    number = folder.removeprefix(FOLDER)
-    return int(number) if folder.startswith(FOLDER) and number.isdecimal() else 0
-
-
-def surplus(names: list[str], count: int) -> list[str]:
-    """The folders of processes beyond `count`, among the names in a data directory."""
-    return sorted(name for name in names if number_of(name) > count)

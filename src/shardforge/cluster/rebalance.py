@@ -6,7 +6,7 @@ or more where its zone has few nodes, because each zone has its share of every s
 still within the band. A move makes the shard no more crowded, puts neither node out of the band, and must bring the two
 nearer to each other by more than the shard's own size: so the way back is not worth it, nor is it after some growth.
 Moves only begin where all voters answer.
-The meta shard does not move for bytes: its leader runs the sessions.
+The meta shard does not move for bytes: its leader is the controller.
 PURE. Source: CockroachDB's and TiKV's schedulers, for comparing what will be.
 """
 
@@ -18,6 +18,7 @@ from typing import NamedTuple
 from shardforge.cluster.goal import Goal, nodes_of
 from shardforge.cluster.placement import Move, ShardState, View
 from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.raft.messages import ConfState
 
 TARGETS_EACH = 4
 """This many of the emptiest nodes of each widest place are looked at."""
@@ -47,7 +48,7 @@ def will_hold(
     return held
 
 
-def worthwhile(gap: float, size: int) -> bool:
+def worthwhile(gap: float, size: float) -> bool:
     """Whether two nodes with this gap get nearer to each other by more than what is moved between them."""
     return gap - abs(gap - 2 * size) > size
 
@@ -79,7 +80,7 @@ def _least_crowded(view: View, shard: ShardState, voters: Sequence[NodeId], held
         for target in targets:
             then = view.crowd(target, rest)
             gain = tuple(a - b for a, b in zip(now, then, strict=True))
-            if then < now:
+            if then < now and view.allows(shard, source, target):
                 leads = source == shard.leader
                 key = tuple(-g for g in gain), leads, held[target], -held[source], target, source
                 best = key if best is None else min(best, key)
@@ -145,7 +146,7 @@ class _Scales:
         self._due = {node: share * total for node, share in due_shares(view).items()}
         self._band = max(balance.threshold * total / len(self._held), float(balance.slack_bytes))
         self._roomy = {node for node in self._held if self._surplus(node) < 0}
-        self._known_legal: dict[tuple[tuple[int, ...], NodeId, NodeId], bool] = {}
+        self._known_legal: dict[tuple[ConfState, NodeId, NodeId], bool] = {}
         self._shards: dict[NodeId, list[ShardState]] | None = None
         self._given = [shard for shard in shards if shard.id != META_SHARD and shard.size_bytes]
 
@@ -197,7 +198,7 @@ class _Scales:
         for shard in sorted(self._shards_on(source), key=preference):
             useful = worthwhile(gap, shard.size_bytes)
             useful = useful and self._in_band(source, target, shard.size_bytes)
-            if useful and self._legal(shard.members.voters, source, target):
+            if useful and self._legal(shard, source, target):
                 return shard
         return None
 
@@ -208,15 +209,11 @@ class _Scales:
         overfills = gets + size > self._band >= gets
         return not (empties or overfills)
 
-    def _legal(self, voters: tuple[int, ...], source: NodeId, target: NodeId) -> bool:
-        """Whether these voters, with the target for the source, are no more crowded."""
-        key = voters, source, target
-        known = self._known_legal.get(key)
-        if known is None:
-            rest = [NodeId(node) for node in voters if node != source]
-            known = target not in voters and (self._view.crowd(target, rest) <= self._view.crowd(source, rest))
-            self._known_legal[key] = known
-        return known
+    def _legal(self, shard: ShardState, source: NodeId, target: NodeId) -> bool:
+        key = shard.members, source, target
+        if key not in self._known_legal:
+            self._known_legal[key] = self._view.suits(shard, source, target)
+        return self._known_legal[key]
 
     def _shards_on(self, node: NodeId) -> list[ShardState]:
         if self._shards is None:
@@ -240,5 +237,8 @@ def movable(view: View, shards: Iterable[ShardState], busy: Collection[ShardId])
     return [
         shard
         for shard in shards
-        if shard.id not in busy and view.settled(shard) and view.ready.issuperset(shard.members.voters)
+        if shard.id not in busy
+        and not shard.occupied
+        and view.settled(shard)
+        and view.ready.issuperset(shard.members.voters)
     ]

@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
+SAMPLE_MIN = 64
+"""A sample of fewer keys says nothing of where the load lies."""
 _HASHED = 3
 """Bytes of a `g/` key up to the end of the hash (see `keys`)."""
 NEAR = 0.25
@@ -88,14 +90,19 @@ def choose(candidates: Sequence[Candidate], total: int, start: bytes, end: bytes
 
 
 def halving(sample: Sequence[bytes], start: bytes, end: bytes) -> bytes | None:
-    """The boundary inside (start, end) around which requests halve, of which `sample` is one, in order.
+    """The boundary inside (start, end) around which requests halve, of which `sample` is one, the oldest first.
 
-    None where most are for one shard key's rows: no cut helps these, and each would tear them apart.
+    None where most are for one shard key's rows: no cut helps these, and each would tear them apart. None also where
+    the keys only grow or shrink, because all further requests would go to one side.
     """
     total = len(sample)
     candidates = (
         Candidate(boundary(below, above), place)
-        for place, (below, above) in enumerate(pairwise(sample), start=1)
+        for place, (below, above) in enumerate(pairwise(sorted(sample)), start=1)
         if below != above and abs(place - total / 2) <= NEAR * total
     )
-    return choose([one for one in candidates if one.keeps_together], total, start, end)
+    at = choose([one for one in candidates if one.keeps_together], total, start, end)
+    if at is None or total < SAMPLE_MIN:
+        return None
+    latest = sample[-total // 4 :]
+    return at if 0.1 < sum(key < at for key in latest) / len(latest) < 0.9 else None

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from shardforge.cluster.members import Member
+from shardforge.cluster.members import Member, machine_count
 from shardforge.ids import NodeId, ShardId
 from shardforge.keys import without_values
 from shardforge.raft.messages import ConfState
@@ -30,7 +30,7 @@ class ShardStatus(NamedTuple):
     match: Mapping[NodeId, int]
     size_bytes: int
     load: float = 0.0
-    """Requests a second that the leading node sends to another, which leads."""
+    """Requests a second at its leader."""
     problems: Mapping[NodeId, str] = {}
     """The replicas that do not do what they are there for, and why."""
 
@@ -73,7 +73,7 @@ def document(
 ) -> dict[str, Any]:
     """The whole document."""
     alive = {figures.member.id for figures in nodes if figures.alive}
-    wanted = min(factor, sum(not figures.member.observer for figures in nodes))
+    wanted = min(factor, machine_count(figures.member for figures in nodes))
     described = [_shard(shard, alive, wanted - (wanted % 2 == 0)) for shard in shards]
     return {
         "cluster": name,

@@ -219,7 +219,7 @@ class ShardingConfig:
         2500,
         values.integer(0, 1_000_000),
         "an integer from 0 to 1000000",
-        "A shard of another leader that gets more requests a second than this is split too. 0: never.",
+        "One of several shards is split above so many requests a second. 0: no shard is split for its load.",
     )
     merge_after_sec: int = key(
         300,
@@ -228,13 +228,13 @@ class ShardingConfig:
         "Neighbours that stay small for this long become one shard, unless they were split by hand. 0: never.",
     )
     rest_sec: int = key(
-        60, *_SECONDS, "A shard that was split, merged or moved, or got another leader, stays as it is for this long."
+        60, *_SECONDS, "A shard that was split, merged or moved rests so long. A step that spreads load is not undone."
     )
     rebalance_threshold: float = key(
         0.2,
         values.fraction(0.01, 1.0),
         "a number from 0.01 to 1",
-        "Shards move when a node holds more than this share above the average number of bytes.",
+        "Shards move when a node's bytes or work are off by more than this share of the average.",
     )
 
 

@@ -1,18 +1,18 @@
-"""This package assembles a running node from the other packages, decides when it leads, and manages the cluster.
+"""This package assembles a running node from the other packages, and manages the cluster.
 
 `Node` is the entry point: it is started from a configuration, and stopped again. Start reading at `node.py`. The
-*leading node* leads the meta shard and holds all transactions. A *leader term* is one period in which it does so.
+*controller* is the process that leads the meta shard. A *term* is one membership of a node, with its sessions.
 
     joining and belonging    membership/  keyring
-    every node's duties      agent  reports  calls  shard_leaders  admin  public  metrics  space
-    reads on other nodes     follower_reads  replica_reads
-    the leading node         leadership (when a term begins)  term, serving_term (what it starts)  remote_shards
+    every node's duties      agent  reports  shard_leaders  admin  public  metrics  space
+    serving clients          term (when one begins and ends)  serving_term (what it has)  stale_reads
+    stopping                 leadership
     the cluster controller   controller/
-    after a loss             recovery  unreadable  commit_outcomes
+    after a loss             recovery  unreadable
 
 The decisions about the cluster are plain functions in `cluster/`; this package collects their input and acts on them.
 
-Invariants: no lock, cache or plan of a leader term outlives it. A stop needs no clean-up to be safe, because every
+Invariants: no lock, cache or plan of a term outlives it. A stop needs no clean-up to be safe, because every
 start is a recovery.
 """
 

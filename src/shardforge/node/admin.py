@@ -1,11 +1,12 @@
 """The administrative requests that any node accepts: cluster status, removing a node, and giving one up.
 
-The leading node answers; any other passes the question on. Where nobody leads, a node tells what it knows itself.
+The controller answers; any other passes the question on. Where nobody leads, a node tells what it knows itself.
 """
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
@@ -13,22 +14,24 @@ from msgspec.structs import replace
 
 from shardforge import __version__
 from shardforge.cluster.health import Problems
-from shardforge.cluster.members import Member, odd, present
+from shardforge.cluster.members import Member, machine_count, odd, present
 from shardforge.cluster.plan import MOVE_SECONDS
 from shardforge.cluster.status import Known, NodeStatus, ShardStatus, counts, document, without_row_keys
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
-from shardforge.node.calls import NOTHING, Method
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.splits import SPLIT_SECONDS
+from shardforge.raft.messages import ConfState
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.peer.opening import Standing
+from shardforge.shard.calls import NOTHING, Method
+from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
+from shardforge.sql.session.cluster import lock_view
 from shardforge.sql.session.commands import shard_view
-from shardforge.sql.session.info import lock_view
 from shardforge.storage.layout import NodeIdentity
 
 if TYPE_CHECKING:
@@ -79,7 +82,7 @@ class Operations:
     # ---- asked here ------------------------------------------------------------------------------
 
     async def status(self) -> dict[str, Any]:
-        """The status document, by the leading node where there is one."""
+        """The status document, by the controller where there is one."""
         serving = self._peering.leading_node()
         if serving is not None and serving != self._host.node:
             try:
@@ -125,7 +128,7 @@ class Operations:
         return await self._calls.to_serving(SCATTER, (database, schema, table))
 
     def leader_of(self, shard: ShardId) -> NodeId | None:
-        """The leader of a shard, as the leading node knows it. Raises QueryError 42704, ConsensusError."""
+        """The leader of a shard, as the controller knows it. Raises QueryError 42704, ConsensusError."""
         here = self._host.find(shard)
         if here is not None and here.led_term:
             return self._host.node
@@ -134,14 +137,12 @@ class Operations:
     def known(self) -> Known:
         """This node's knowledge of the shards.
 
-        Unless it is the leading node, it knows only whether they have leaders and voters.
+        Unless it is the controller, it knows only whether they have leaders and voters.
         """
         serving = self._peering.leading_node()
         if self._controller() is not None or serving is None:
             return counts(self._own_status(serving))
-        book = self._peering.book
-        able = len(book.nodes) - len(book.observers)
-        wanted = odd(min(self._config.replication.factor, able))
+        wanted = odd(min(self._config.replication.factor, machine_count(self._peering.book.members)))
         replicas = self._host.live
         return Known(
             sum(len(r.members.voters) < wanted or bool(r.members.voters_outgoing or r.failure) for r in replicas)
@@ -149,7 +150,7 @@ class Operations:
             sum(r.lead is None for r in replicas),
         )
 
-    # ---- the leading node's part -----------------------------------------------------------------
+    # ---- the controller's part -------------------------------------------------------------------
 
     async def _on_status(self, _body: bytes) -> bytes:
         return json.dumps(await self.status()).encode()
@@ -167,16 +168,10 @@ class Operations:
         await self._require().decommission(node)
 
     async def _on_split(self, asked: tuple[ShardId, bytes]) -> ShardId:
-        splitting = self._require().splitting
-        if splitting is None:
-            raise ConsensusError("this node begins to lead at this moment", hint="Try again.")
-        return await splitting.split(asked[0], asked[1] or None)
+        return await self._require().splitting.split(asked[0], asked[1] or None)
 
     async def _on_merge(self, shard: ShardId) -> ShardId:
-        merging = self._require().merging
-        if merging is None:
-            raise ConsensusError("this node begins to lead at this moment", hint="Try again.")
-        return await merging.merge(shard)
+        return await self._require().merging.merge(shard)
 
     async def _on_move(self, asked: tuple[ShardId, NodeId, NodeId]) -> None:
         await self._require().moves.move(*asked)
@@ -199,17 +194,15 @@ class Operations:
         """`problems` of replicas, as they were found just now."""
         controller = self._controller()
         host = self._host
-        if controller is not None:
-            members = present(controller.members)
-        else:
-            book = self._peering.book
-            members = [Member(n, at, observer=n in book.observers) for n, at in book.nodes]
+        members = self._peering.book.members if controller is None else present(controller.members)
         if controller is not None:
             problems = controller.health.problems if problems is None else problems
-            shards = [_sighted(sight, problems) for sight in controller.shards()]
+            seen = {sight.descriptor.id: _sighted(sight, problems) for sight in controller.shards()}
+            shards = [seen.get(shard.id) or _unreported(shard) for shard in controller.map.shards]
         else:
             shards = [self._shard_status(replica) for replica in host.replicas]
-        nodes = [self._node_status(member, controller, serving) for member in members]
+        led = Counter(shard.leader for shard in shards)
+        nodes = [self._node_status(member, controller, serving, led[member.id]) for member in members]
         return document(
             self._identity.cluster_name,
             self._identity.cluster_id,
@@ -234,12 +227,10 @@ class Operations:
             problems={self._host.node: str(problem)} if (problem := replica.damage or replica.failure) else {},
         )
 
-    def _node_status(self, member: Member, controller: ClusterController | None, serving: NodeId | None) -> NodeStatus:
+    def _node_status(
+        self, member: Member, controller: ClusterController | None, serving: NodeId | None, leaders: int
+    ) -> NodeStatus:
         host = self._host
-        if controller is not None:
-            leaders = sum(sight.leader == member.id for sight in controller.shards())
-        else:
-            leaders = sum(replica.lead == member.id for replica in host.replicas)
         if member.id == host.node:
             return NodeStatus(
                 replace(member, token="", version=__version__),
@@ -270,6 +261,11 @@ class Operations:
         )
 
 
+def _unreported(shard: ShardDescriptor) -> ShardStatus:
+    """A shard whose nodes have all been silent since the controller began."""
+    return ShardStatus(shard.id, shard.span, None, 0, 0, 0, ConfState(), {}, 0)
+
+
 def _sighted(shard: ShardSight, problems: Problems) -> ShardStatus:
     return ShardStatus(
         shard.descriptor.id,
@@ -280,7 +276,7 @@ def _sighted(shard: ShardSight, problems: Problems) -> ShardStatus:
         shard.last,
         shard.members,
         dict(shard.match),
-        shard.size_bytes,
-        shard.load,
+        shard.state.size_bytes,
+        shard.state.load,
         problems.get(shard.descriptor.id, {}),
     )

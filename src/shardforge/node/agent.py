@@ -1,6 +1,6 @@
 """A member's side of the cluster's controller: it reports, makes and removes replicas, and learns of the others.
 
-The leading node asks; nothing here decides. The address book is kept in the data directory, so that a node that starts
+The controller asks; nothing here decides. The address book is kept in the data directory, so that a node that starts
 finds the others before any of them has spoken to it.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from shardforge import __version__
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.calls import NOTHING, Calls, Method
+from shardforge.node.meter import Meter
 from shardforge.node.reports import (
     AddressBook,
     Drop,
@@ -21,19 +21,19 @@ from shardforge.node.reports import (
 )
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.shard.bootstrap import add_shards
+from shardforge.shard.calls import NOTHING, Calls, Method
 from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.host import Host
+from shardforge.shard.services import ShardServices
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
-from shardforge.txn.closed import Closed, ClosedTimestamps
 from shardforge.txn.shards.shardmap import NOBODY
 
 BELIEF_SECONDS = 3.0
-"""How long a node without the meta shard believes that whoever asked it last still serves."""
+"""How long a node without the meta shard believes that whoever asked it last is still the controller."""
 
-REPORT = Method("report", tuple[AddressBook, Closed], NodeReport, 1.0)
-"""Asks a node how it is, and tells it who the others are and what is closed."""
+REPORT = Method("report", AddressBook, NodeReport, 1.0)
+"""Asks a node how it is, and tells it who the others are."""
 CREATE = Method("create", list[ShardDescriptor], NOTHING, 10.0)
 """Asks a node to make room for replicas of shards, given without voters."""
 DROP = Method("drop", list[Drop], NOTHING, 10.0)
@@ -47,18 +47,18 @@ class NodeAgent:
 
     def __init__(
         self,
-        host: Host,
+        services: ShardServices,
         directory: DataDirectory | None,
         network: Network,
         blocking: Blocking,
         clock: Clock,
         address: Callable[[], str],
-        serves: Callable[[], bool],
-        closed: ClosedTimestamps,
         locality: str = "",
     ) -> None:
         self.book = AddressBook(0, NodeId(0), [])
-        self._host = host
+        self._services = services
+        self._host = host = services.host
+        self._meter = Meter(host.node, clock)
         self._directory = directory
         self.network = network
         self._blocking = blocking
@@ -67,11 +67,8 @@ class NodeAgent:
         """Where others reach this node."""
         self.locality = locality
         """Where this node stands, as it is configured."""
-        self._serves = serves
-        self.closed = closed
-        """The timestamps that the leading node has closed."""
         self.on_book: Callable[[], None] = lambda: None
-        """Told when a leading node has sent a newer book. A node without a vote learns so who leads."""
+        """Told when a controller has sent a newer book. A node without a vote learns so who leads."""
         self._asked_at = 0.0
         self._made_at = clock.monotonic_ns() / 1e9
         if directory is not None:
@@ -85,9 +82,9 @@ class NodeAgent:
         self.calls.answer(CREATE, self._on_create)
         self.calls.answer(DROP, self._on_drop)
 
-    def offer(self, closed: Closed) -> None:
-        """Take over what the leading node closed."""
-        self.closed.offer(closed, self._clock.monotonic_ns() // 1000)
+    def report(self) -> NodeReport:
+        """This node's present report."""
+        return report_of(self._services, self._meter, self.address(), __version__, self.locality)
 
     # ---- who the others are ----------------------------------------------------------------------
 
@@ -120,9 +117,7 @@ class NodeAgent:
             await self._blocking.run(lambda: directory.write_identity(identity))
 
     def leading_node(self) -> NodeId | None:
-        """The leading node, as far as this node knows: the meta shard's leader, or the node that asked last."""
-        if self._serves():
-            return self._host.node
+        """The controller, as far as this node knows: the meta shard's leader, or the node that asked last."""
         meta = self._host.find_meta()
         if meta is not None and self._host.node in meta.members.voters:
             return meta.lead
@@ -132,22 +127,19 @@ class NodeAgent:
 
     @property
     def unasked_seconds(self) -> float:
-        """How long no leading node has asked this one anything, since it started at the most."""
+        """How long no controller has asked this one anything, since it started at the most."""
         return self._clock.monotonic_ns() / 1e9 - max(self._asked_at, self._made_at)
 
-    # ---- what the leading node asks --------------------------------------------------------------
+    # ---- what the controller asks --------------------------------------------------------------
 
-    async def _on_report(self, told: tuple[AddressBook, Closed]) -> NodeReport:
-        book, closed = told
-        self.offer(closed)
-        if book.term >= self.book.term:  # the question of one that serves no more may come late
+    async def _on_report(self, book: AddressBook) -> NodeReport:
+        if book.term >= self.book.term:  # the question of a former controller may come late
             self._asked_at = self._clock.monotonic_ns() / 1e9
         if book.age > self.book.age:
             self.learn(book)
             self.on_book()
             await self.keep()
-        address, serves = self.address(), self._serves()
-        return report_of(self._host, address, __version__, serving=serves, locality=self.locality)
+        return self.report()
 
     async def _on_create(self, wanted: list[ShardDescriptor]) -> None:
         """Make room for replicas that are not here. Raises StorageError."""

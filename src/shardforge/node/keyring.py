@@ -1,4 +1,4 @@
-"""A node's copy of the cluster key, and the leading node's work of giving it to all members (`cluster.key`)."""
+"""A node's copy of the cluster key, and the controller's work of giving it to all members (`cluster.key`)."""
 
 from __future__ import annotations
 
@@ -13,9 +13,8 @@ from shardforge.cluster.members import Member, present
 from shardforge.config import SecurityConfig
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId
-from shardforge.node.calls import NOTHING, Calls, Method
-from shardforge.node.reports import pack, unpack
 from shardforge.ports import Clock
+from shardforge.shard.calls import NOTHING, Calls, Method, pack, unpack
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
@@ -46,7 +45,7 @@ def configured_key(security: SecurityConfig) -> ClusterKey:
 
 
 class Keyring:
-    """Holds this node's key, and answers the leading node's calls about it."""
+    """Holds this node's key, and answers the controller's calls about it."""
 
     def __init__(
         self,
@@ -82,7 +81,7 @@ class Keyring:
                 self._held.set()
 
     async def distribute(self, coordinator: Coordinator, members: Callable[[], Sequence[Member]], clock: Clock) -> None:
-        """Return when every member requires the cluster's key. Only the leading node calls this."""
+        """Return when every member requires the cluster's key. Only the controller calls this."""
         key = await self._stored(coordinator, clock, required=False)
         if not key.required:
             await self._give_to_all(key, members, clock)
@@ -91,7 +90,7 @@ class Keyring:
         await self._give_to_all(key, members, clock)
 
     async def _stored(self, coordinator: Coordinator, clock: Clock, *, required: bool) -> ClusterKey:
-        """The key in the meta shard, which this node takes. The first leading node stores its own, or a new one."""
+        """The key in the meta shard, which this node takes. The first controller stores its own, or a new one."""
         key = ClusterKey()
 
         async def write(transaction: Transaction) -> None:
@@ -120,7 +119,7 @@ class Keyring:
             try:
                 if not holds(await self._calls.to(node, KEY_STATE, None), key):
                     await self._calls.to(node, GIVE_KEY, key)
-            except DatabaseError as error:  # it is down, or runs an older version
+            except DatabaseError as error:  # it is down
                 log.debug("node %d does not get the cluster key now: %s", node, error)
             else:
                 holders.add(node)

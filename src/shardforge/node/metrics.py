@@ -1,4 +1,4 @@
-"""A node's metrics: every node reports groups, peers and the cluster, and the leading node also the store.
+"""A node's metrics: its groups, its peers, its store, and the cluster as it knows it.
 
 Invariant: names in `_total` only grow while the node runs. Read on the event loop; other threads ask it (`asked_of`).
 """
@@ -177,9 +177,7 @@ class NodeMetrics:
         }
 
     def _cluster(self) -> MetricValues:
-        """The metrics that `cluster status` shows here: of all nodes on the leading node, else those that this node
-        knows.
-        """
+        """The counts of `cluster status`: the controller has them of all shards, another node of its own."""
         known = self._operations.known()
         return {
             "read_only": int(self._peering.leading_node() is None),

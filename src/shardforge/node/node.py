@@ -1,7 +1,7 @@
 """The composition root: a configuration becomes one running node, and stops again.
 
-Order of start: data directory (locked), logs, replicas (recovery), the first leader term where this node leads,
-listener. The reverse to stop. A stop needs no clean-up to be safe: start-up is recovery.
+Order of start: data directory (locked), logs, replicas (recovery), the first term. The listener
+opens early, and clients wait. The reverse to stop. A stop needs no clean-up to be safe: start-up is recovery.
 """
 
 from __future__ import annotations
@@ -24,12 +24,10 @@ from shardforge.config import Config, join_address, split_address
 from shardforge.ids import NodeId
 from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, STATUS, Operations
 from shardforge.node.agent import NodeAgent
-from shardforge.node.calls import Method
 from shardforge.node.controller.consistency_check import VERIFY, Verification
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
 from shardforge.node.keyring import Keyring
-from shardforge.node.leadership import LeadershipWatcher
 from shardforge.node.membership.address import AddressAnnouncer
 from shardforge.node.membership.admission import AdmissionService
 from shardforge.node.membership.identity import LocalIdentity
@@ -45,15 +43,20 @@ from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.tls import peer_contexts
 from shardforge.server.server import Server
 from shardforge.server.sessions import Sessions
+from shardforge.server.siblings import Siblings
+from shardforge.shard.calls import Method
 from shardforge.shard.files import Shelf
 from shardforge.shard.host import FilesOf, Host
+from shardforge.shard.services import ShardServices
+from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
+from shardforge.storage.process_folders import require_whole
 from shardforge.telemetry import Telemetry
-from shardforge.txn.closed import ClosedTimestamps
 from shardforge.txn.hosts import open_host
+from shardforge.txn.store import Store
 
 DRAIN_SECONDS = 8.0
-"""How long running statements may go on when a node stops. One that others take over from ends them sooner."""
+"""How long running statements may go on when a node stops. Where other nodes can take its clients, it waits less."""
 
 log = logging.getLogger("shardforge.node")
 
@@ -86,26 +89,30 @@ class Node:
         founding: Founding | None = None,
         sockets: Sequence[socket.socket] = (),
         machine: NodeId | None = None,
+        siblings: Siblings | None = None,
     ) -> None:
         """`seeds`: nodes of the cluster to join, as "host:port". Without them the node is a cluster of its own.
 
         `sockets` listen already, in place of new ones. `machine`: the first process of this machine, if it is not this.
+        `siblings`: the processes of this machine, if a parent runs them all.
         """
         self.config = config
+        self.machine = machine
         self.address: tuple[str, int] = split_address(config.cluster.bind_address)
         self.telemetry = Telemetry()
         self.clock = SystemClock()
-        self.closed = ClosedTimestamps()
         self.host: Host | None = None
+        self.services: ShardServices | None = None
         self.serving: TermRunner | None = None
         self.peering: NodeAgent | None = None
         self.admitting: AdmissionService | None = None
         self.operations: Operations | None = None
-        self.sessions = Sessions(config, self.telemetry, self.clock)
+        self.sessions = Sessions(config, self.telemetry, self.clock, siblings)
         self.server: Server | None = None
         self._seeds = tuple(seeds)
         self._founding = founding or Founding("", {})
         self._sockets = sockets
+        self._siblings = siblings
         self._tcp: PeerNetwork | None = None
         self._local = LocalIdentity(config, machine)
         self._random = random.Random()
@@ -128,17 +135,18 @@ class Node:
 
     @property
     def instance(self) -> Instance | None:
-        """The instance that sessions run on, while this node leads."""
+        """The instance that sessions run on, once this node has joined the others."""
         return self.sessions.instance
 
     @property
-    def leading(self) -> LeadershipWatcher | None:
-        """When this node serves, while it runs."""
-        return None if self.serving is None else self.serving.leading
+    def store(self) -> Store | None:
+        """The store of that instance."""
+        term = None if self.serving is None else self.serving.term
+        return None if term is None else term.store
 
     @property
     def controller(self) -> ClusterController | None:
-        """The cluster's controller, while this node serves."""
+        """The cluster's controller, while this node leads the meta shard."""
         return None if self.serving is None else self.serving.controller
 
     @property
@@ -159,7 +167,6 @@ class Node:
     async def _start(self) -> None:
         config = self.config
         self._blocking = ThreadBlocking()
-        self.sessions.other_leading_node = self._other_leading_node
         local, founding = self._local, self._founding
         known = local.open_known(joins=bool(self._seeds), cluster_id=founding.cluster_id)
         self._tcp = tcp = founding.make_peers(
@@ -168,10 +175,12 @@ class Node:
             self._random,
             peer_contexts(config),
         )
+        if self._siblings is None and local.directory is not None:
+            require_whole(local.directory.path)
         local.key = founding.key or local.key
         if known is not None:
             self._use_key(local.key)
-        gateway = Gateway(self.sessions, tcp, self._blocking, cluster_of(self))
+        gateway = Gateway(self.sessions, self._blocking, cluster_of(self))
         self.server = Server(config, self.sessions, tcp, gateway)
         self.address = await self.server.listen(self._sockets)
         identity = known or await local.become_known(tcp, self._seeds, self.advertised)
@@ -191,15 +200,17 @@ class Node:
             founding.files_of,
             founding.forked,
         )
+        retention_us = round(config.storage.gc_retention_sec * 1e6)
+        self.services = ShardServices(
+            self.host, network, self._nodes, self.clock, self._blocking, retention_us, read_remote_filter
+        )
         self.peering = NodeAgent(
-            self.host,
+            self.services,
             local.directory,
             network,
             self._blocking,
             self.clock,
             lambda: self.advertised,
-            self._serves,
-            self.closed,
             config.cluster.locality,
         )
         if local.book is not None:
@@ -240,7 +251,7 @@ class Node:
         founders = {NodeId(n): address for n, address in founding.nodes.items()}
         self.serving = TermRunner(
             config,
-            self.host,
+            self.services,
             self.peering,
             self.sessions,
             self.clock,
@@ -251,6 +262,7 @@ class Node:
             Founders(founders or {self.id: self.advertised}),
             keyring,
             self._started_us,
+            self.machine,
         )
         tcp.serve_strangers(STATUS.name, self.operations.status_for_stranger)
         for_operators: list[Method[Any, Any]] = [VERIFY, LOCKS, LEAVE, DECOMMISSION, SPLIT, MERGE, MOVE, SCATTER]
@@ -262,12 +274,8 @@ class Node:
         self.host.start()
         self.serving.start()
         self.sessions.following = self.serving.following
-        self.sessions.replicas = self.serving.replica_reads
-        self.sessions.outcomes = self.serving.commit_outcomes
-        self.host.listen(lambda _replica: self.sessions.look_again())
-        self.peering.on_book = self.sessions.look_again
-        if self.host.replicas and self.host.alone:
-            await self.serving.leading.first_serving_term()
+        if self.host.find_meta() is not None and self.host.meta.alone:
+            await self.serving.first_term()
         self._observe()
         log.info("ready for connections on %s:%d", *self.address)
 
@@ -282,15 +290,9 @@ class Node:
         if self._tcp is not None:
             self._tcp.use_key(ClusterKey(key.secret, key.required and self.config.security.require_cluster_key))
 
-    def _serves(self) -> bool:
-        return self.instance is not None and not self.instance.standby
-
-    def _other_leading_node(self) -> NodeId | None:
-        """The leading node, if that is another node than this one."""
-        if self.instance is not None or self.peering is None:
-            return None
-        serving = self.peering.leading_node()
-        return None if serving == self.id else serving
+    def _nodes(self) -> list[NodeId]:
+        """All nodes that this one knows of, itself included."""
+        return sorted({self.id, *(() if self._tcp is None else self._tcp.nodes), *map(NodeId, self._founding.nodes)})
 
     async def dismissed(self) -> None:
         """Return when this node has left the cluster, and is to stop."""
@@ -304,9 +306,7 @@ class Node:
     def _store_metrics(self) -> MetricValues:
         if self.serving is None:
             return {}
-        serving_term, figures = self.serving.leading.serving_term, self.serving.following.figures()
-        figures["replica_reads_total"] = self.serving.replica_reads.reads
-        return figures if serving_term is None else {**figures, **serving_term.store.metrics()}
+        return {**self.serving.following.figures(), **({} if self.store is None else self.store.metrics())}
 
     def _observe(self) -> None:
         monitoring = self.config.monitoring
@@ -314,12 +314,17 @@ class Node:
         if monitoring.metrics_port:
             from shardforge.adapters.metrics import serve_metrics  # 30 MB that few nodes need
 
+            siblings = self._siblings if self.config.cluster.processes_used > 1 else None
             http, _ = serve_metrics(
                 self.address[0],
                 monitoring.metrics_port,
                 self.telemetry,
                 asked_of(asyncio.get_running_loop(), self.metrics),
+                self.id,
+                siblings.metrics_ports if siblings and not self.machine else None,
             )
+            if siblings and self.machine:
+                siblings.note_metrics_port(self.id, monitoring.metrics_port)
             self._closers += [http.server_close, http.shutdown]
         if monitoring.enable_tracing:
             from shardforge.adapters.tracing import start_tracing  # 30 MB that few nodes need
@@ -332,26 +337,22 @@ class Node:
         assert self.host is not None, "running"
         assert self.server is not None, "running"
         self.host.kill()
-        for connection in [one for one in self.server.connections if one.origin is not None]:
-            connection.abort()  # a last word would end the sessions of other nodes' clients
-        await self.server.drain(0)
         if self._tcp is not None:
             await self._tcp.close()
+        await self.server.drain(0)
         self.host = None
         await self._release()
 
     # ---- stopping --------------------------------------------------------------------------------
 
     async def stop(self) -> None:
-        """Drain connections and stop; at most about `DRAIN_SECONDS` and a flush."""
-        if self.server is not None:
-            self.server.refuse()
-        if self.serving is not None:  # before clients have to leave: those of other nodes go on at the next leader
-            await self.serving.hand_over()
+        """Let the clients' work end, give the shards to other leaders, and stop. Each step is bounded in time."""
         if self.server is not None:
             log.info("draining connections")
             lone = self.config.cluster.observer or (self.host is not None and self.host.alone)
             await self.server.drain(DRAIN_SECONDS if lone else DRAIN_SECONDS / 4)
+        if self.serving is not None:
+            await self.serving.hand_over()
         log.info("stopped")
         await self._release()
 

@@ -1,8 +1,9 @@
 """Rebuilds a cluster that has lost the majority of its nodes for good, from the data directories that are left.
 
-The nodes of these directories are stopped. Of each shard the replica that has come furthest counts. All of these end up
-in one directory, whose node goes on alone, and others may join it. It gets another cluster id, so lost nodes that come
-back can neither outvote it nor be taken for its members.
+The nodes of these directories are stopped. A directory counts with the folders of its further processes.
+Of each shard the replica that has come furthest counts. All of these end up in one directory, whose node goes on alone,
+and others may join it. It gets another cluster id, so lost nodes that come back can neither outvote it nor be taken for
+its members.
 
 Invariant: a directory has its new id only when all of its shards can go on alone. After a crash before that, the same
 command does the rest.
@@ -29,13 +30,14 @@ from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import metadata_of
 from shardforge.shard.log import ShardLog
+from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.shard.repair.survivor import Extent, extent_of, go_on_alone
+from shardforge.storage import process_folders
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.layout import DataDirectory
 from shardforge.txn.hosts import files_on_disk
 from shardforge.txn.shards.shardmap import ShardRow, existing, load_rows
-from shardforge.txn.timestamps import WINDOW_US
 
 HINT: Final = "Restore a backup, or name more data directories with --from."
 
@@ -66,6 +68,8 @@ class Survey:
     missing: Sequence[ShardDescriptor]
     """Shards of which no replica is left."""
     damaged: Sequence[str]
+    given: Sequence[DataDirectory]
+    """All directories that were looked at."""
 
     @property
     def lost(self) -> list[int]:
@@ -75,15 +79,20 @@ class Survey:
     @property
     def present(self) -> set[int]:
         """The nodes whose directories were."""
-        return {one.directory.node.node_id for one in self.survivors} | {self.directory.node.node_id}
+        return {directory.node.node_id for directory in self.given}
 
 
 @contextmanager
 def survey(path: Path, others: Iterable[Path], config: Config) -> Iterator[Survey]:
     """Look at the directories, which nobody else uses meanwhile; the first is to go on. Blocks. Raises StorageError."""
+    if (machine := process_folders.machine_directory(path.absolute())) != path.absolute():
+        raise StorageError(f'"{path}" is only a part of a data directory', "55000", hint=f"Name {machine} instead.")
+    paths = [path, *others]
+    further = [folder for one in paths for folder in process_folders.further_folders(one).values()]
+    paths += [folder for folder in further if folder not in paths and not process_folders.is_foreign(folder)]
     with ExitStack() as closing:
         directories = []
-        for one in (path, *others):
+        for one in paths:
             directory = DataDirectory.take(one)
             closing.callback(directory.close)
             directories.append(directory)
@@ -127,7 +136,7 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
     survivors = sorted((one for one in survivors if one.shard.id not in gone), key=lambda one: one.shard.id)
     whole = existing(rows, [one.shard for one in survivors]) if rows else []
     missing = [shard for shard in whole if shard.id not in found]
-    return Survey(directories[0], survivors, missing, damaged)
+    return Survey(directories[0], survivors, missing, damaged, directories)
 
 
 @contextmanager
@@ -159,6 +168,10 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
             home.put_aside(shard.id, "no replica of the shard was whole")
         home.create_shard(metadata_of(replace(shard, voters=(node,))))
     home.found_new_cluster()
+    for directory in survey.given:
+        if directory.path in process_folders.further_folders(home.path).values():
+            # The first process has its shards now. Damaged files may be all that is left of a shard, so these stay.
+            (process_folders.retire if survey.damaged or survey.missing else process_folders.remove)(directory.path)
 
 
 def _bring(source: DataDirectory, home: DataDirectory, shard: ShardId) -> None:

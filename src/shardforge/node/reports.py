@@ -1,18 +1,18 @@
-"""The report that a node gives the leading node, and the other messages of the cluster's controller.
+"""The report that a node gives the controller, and the controller's other messages.
 
 Every message is a msgspec array with room to grow at its end; what cannot be read is refused, never guessed.
 """
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import msgspec
 
-from shardforge.errors import NetworkError
+from shardforge.cluster.members import Member
+from shardforge.cluster.usage import ProcessUse, ShardUse
 from shardforge.ids import NodeId, ShardId
+from shardforge.node.meter import Meter
 from shardforge.raft.messages import ConfState
-from shardforge.shard.host import Host
+from shardforge.shard.services import ShardServices
 from shardforge.storage.space import Pressure, Space
 from shardforge.txn.shards.shardmap import NOBODY
 
@@ -33,6 +33,12 @@ class ShardReport(msgspec.Struct, frozen=True, array_like=True):
     """A leader's: what each other member has acknowledged."""
     changing: bool = False
     """A leader's: whether a membership change may be under way."""
+    use: ShardUse | None = None
+    """A leader's, once it has led for a moment."""
+    occupied: bool = False
+    """A leader's: whether a load or a large transaction is under way."""
+    tidying: bool = False
+    """Whether it is being compacted, and will hold less soon."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
@@ -41,7 +47,6 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     node: NodeId
     address: str
     version: str
-    serving: bool
     shards: list[ShardReport]
     lag_ms: float = 0.0
     locality: str = ""
@@ -53,6 +58,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     disk_bytes: int = 0
     repaired: list[str] = []
     """Damage on its disk that cost nothing, since it started."""
+    use: ProcessUse = ProcessUse()
 
     @property
     def space(self) -> Space:
@@ -61,7 +67,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AddressBook(msgspec.Struct, frozen=True, array_like=True):
-    """The members and their addresses, as the leading node has them. The version grows within a meta shard's term."""
+    """The members and their addresses, as the controller has them. The version grows within a meta shard's term."""
 
     version: int
     serving: NodeId
@@ -69,7 +75,14 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
     observers: list[NodeId] = []
     """The nodes that never vote."""
     term: int = 0
-    """The term in which the leading node leads the meta shard. A book of an older term is out of date."""
+    """The term in which the controller leads the meta shard. A book of an older term is out of date."""
+    machines: dict[NodeId, NodeId] = {}
+    """The first process of each further one's machine."""
+
+    @property
+    def members(self) -> list[Member]:
+        """The members, as far as the book tells of them."""
+        return [Member(n, at, observer=n in self.observers, machine=self.machines.get(n)) for n, at in self.nodes]
 
     @property
     def age(self) -> tuple[int, int]:
@@ -86,26 +99,10 @@ class Drop(msgspec.Struct, frozen=True, array_like=True):
     """The shard that it became a part of, whatever it has applied."""
 
 
-T = TypeVar("T")
-
-_encoder = msgspec.msgpack.Encoder()
-
-
-def pack(value: object) -> bytes:
-    """A message as a call's body or answer."""
-    return _encoder.encode(value)
-
-
-def unpack(data: bytes, kind: type[T]) -> T:
-    """A body or answer as a message. Raises NetworkError 08P01."""
-    try:
-        return msgspec.msgpack.decode(data, type=kind)
-    except msgspec.MsgspecError as error:
-        raise NetworkError(f"a message between nodes cannot be read: {error}") from error
-
-
-def report_of(host: Host, address: str, version: str, *, serving: bool, locality: str = "") -> NodeReport:
+def report_of(services: ShardServices, meter: Meter, address: str, version: str, locality: str) -> NodeReport:
     """A node's present report."""
+    host, led = services.host, services.leaders.led
+    meter.read({shard: leader.load for shard, leader in led.items()})
     shards = [
         ShardReport(
             replica.id,
@@ -118,9 +115,14 @@ def report_of(host: Host, address: str, version: str, *, serving: bool, locality
             str(replica.failure or replica.room.missing or ""),
             replica.followers() if replica.is_leader else {},
             replica.changing_members,
+            meter.shards.get(replica.id),
+            replica.id in led and led[replica.id].occupied,
+            replica.tidying,
         )
         for replica in host.replicas
     ]
     damaged = {shard: damage.message for shard, damage in host.damaged().items()}
     lag_ms, repaired = host.lag_ms, list(host.repaired)
-    return NodeReport(host.node, address, version, serving, shards, lag_ms, locality, damaged, *host.space, repaired)
+    return NodeReport(
+        host.node, address, version, shards, lag_ms, locality, damaged, *host.space, repaired, meter.process
+    )

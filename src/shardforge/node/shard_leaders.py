@@ -1,4 +1,4 @@
-"""The leading node's requests to a shard's leader (change members, hand over, split), and the answers."""
+"""The controller's requests to a shard's leader (change members, hand over, split, merge), and the answers."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ from itertools import islice
 from typing import NamedTuple
 
 from shardforge.cluster.goal import nodes_of
-from shardforge.cluster.splitpoint import Survey, choose
+from shardforge.cluster.splitpoint import Survey, choose, halving
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.calls import NOTHING, Calls, Method
 from shardforge.ports import Blocking
 from shardforge.raft.confchange import ConfChange
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.command import Outcome, Split
+from shardforge.shard.calls import NOTHING, A, Calls, Method, R
+from shardforge.shard.command import Absorb, Begin, Merge, Outcome, Seal, Split
 from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.host import Host
+from shardforge.shard.leader.leader import Leader
 from shardforge.shard.replica import Replica
+from shardforge.shard.services import ShardServices
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot
 
@@ -28,6 +29,9 @@ BEHIND_MAX = 1_000
 """A follower may lag by this many entries when a shard is split: it makes the child by itself only from the log."""
 DEAD_SHARE = 0.4
 """A shard is compacted when a survey finds that so much of its files holds nothing that counts."""
+PAGE_BYTES = 256 * 1024
+LOADS_SECONDS = 3.0
+"""How long a split or merge waits for a large transaction that its client keeps open."""
 
 
 class Balance(NamedTuple):
@@ -38,34 +42,41 @@ class Balance(NamedTuple):
 
 
 CHANGE = Method("change-members", tuple[ShardId, ConfChange], bool, 2.0)
-HAND_OVER = Method("hand-over", tuple[ShardId, NodeId], NOTHING, 2.0)
+HAND_OVER = Method("hand-over", tuple[ShardId, NodeId, bool], NOTHING, 2.0)
 SPARE = Method("spare-replica", tuple[ShardId, NodeId], int, 2.0)
 SURVEY = Method("survey", ShardId, Balance, 60.0)
-READY = Method("ready-to-split", ShardId, NOTHING, 60.0)
-CUT = Method("cut", tuple[ShardId, int, bytes, ShardId, int], ShardDescriptor, 10.0)
+HALVE = Method("halve", ShardId, bytes, 2.0)
+ORDER = Method("reshape.order", tuple[ShardId, Begin | Seal | Absorb | Merge], ShardDescriptor, 2.0)
+CUT = Method("reshape.cut", tuple[ShardId, int, bytes, ShardId], ShardDescriptor, 60.0)
+SEAL = Method("reshape.seal", tuple[ShardId, int, int], Merge, LOADS_SECONDS + 1)
+PAGE = Method("reshape.page", tuple[ShardId, int, bytes], list[Pair], 2.0)
 
 
 class ShardLeaders:
     """Asks the leader of a shard, which may be this node. All methods raise DatabaseError."""
 
-    def __init__(self, host: Host, calls: Calls, blocking: Blocking) -> None:
-        self._host = host
+    def __init__(self, services: ShardServices, calls: Calls, blocking: Blocking) -> None:
+        self._host = services.host
+        self._leaders = services.leaders
         self._calls = calls
         self._blocking = blocking
         calls.answer(CHANGE, self._change)
         calls.answer(HAND_OVER, self._hand_over)
         calls.answer(SPARE, self._spare)
         calls.answer(SURVEY, self._survey)
-        calls.answer(READY, self._ready)
+        calls.answer(HALVE, self._halve)
+        calls.answer(ORDER, self._order)
+        calls.answer(SEAL, self._seal)
+        calls.answer(PAGE, self._page)
         calls.answer(CUT, self._cut)
 
     async def change(self, leader: NodeId, shard: ShardId, change: ConfChange) -> bool:
         """Have a membership change proposed; whether it was. An error means that this is not known."""
         return await self._calls.to(leader, CHANGE, (shard, change))
 
-    async def hand_over(self, leader: NodeId, shard: ShardId, to: NodeId) -> None:
-        """Let another node lead, once that has caught up."""
-        await self._calls.to(leader, HAND_OVER, (shard, to))
+    async def hand_over(self, leader: NodeId, shard: ShardId, to: NodeId, *, forced: bool) -> None:
+        """Let another node lead. Unless it is forced, the leader refuses what would end a load or hold up writers."""
+        await self._calls.to(leader, HAND_OVER, (shard, to, forced))
 
     async def spare(self, leader: NodeId, shard: ShardId, node: NodeId) -> int:
         """The entry as of which a node is no member. An error means that it is, or may be.
@@ -75,19 +86,9 @@ class ShardLeaders:
         """
         return await self._calls.to(leader, SPARE, (shard, node))
 
-    async def survey(self, leader: NodeId, shard: ShardId) -> Balance:
-        """Where the bytes of a shard are, by the sizes of its files."""
-        return await self._calls.to(leader, SURVEY, shard)
-
-    async def ready(self, leader: NodeId, shard: ShardId) -> None:
-        """Return when the shard can be split quickly. An error means that it cannot be now."""
-        await self._calls.to(leader, READY, shard)
-
-    async def cut(
-        self, leader: NodeId, shard: ShardId, serving_term: int, at: bytes, child: ShardId, epoch: int
-    ) -> ShardDescriptor:
-        """Split; what the shard is then. An error may mean that it is not known whether it is split."""
-        return await self._calls.to(leader, CUT, (shard, serving_term, at, child, epoch))
+    async def ask(self, leader: NodeId, method: Method[A, R], argument: A) -> R:
+        """Ask for a step of a split or merge. After an error it is not known whether the step was taken."""
+        return await self._calls.to(leader, method, argument)
 
     # ---- the leader's part -----------------------------------------------------------------------
 
@@ -98,11 +99,21 @@ class ShardLeaders:
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
         return replica
 
+    def _leader(self, shard: ShardId) -> Leader:
+        leader = self._leaders.led.get(shard)
+        if leader is None:
+            raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
+        return leader
+
     async def _change(self, asked: tuple[ShardId, ConfChange]) -> bool:
         return self._led(asked[0], serving=False).change_members(asked[1])
 
-    async def _hand_over(self, asked: tuple[ShardId, NodeId]) -> None:
-        self._led(asked[0], serving=False).hand_over(asked[1])
+    async def _hand_over(self, asked: tuple[ShardId, NodeId, bool]) -> None:
+        shard, to, forced = asked
+        replica = self._led(shard, serving=False)
+        if not forced and (self._leader(shard).occupied or not _keeps_up(replica, to)):
+            raise ConsensusError(f"shard {shard} is occupied, or node {to} lags behind", hint="Try again.")
+        replica.hand_over(to)
 
     async def _spare(self, asked: tuple[ShardId, NodeId]) -> int:
         shard, node = asked
@@ -113,8 +124,18 @@ class ShardLeaders:
             raise ConsensusError(f"node {node} is a member of shard {shard}", "55000")
         return replica.applied
 
+    async def _halve(self, shard: ShardId) -> bytes:
+        """The key at which a shard's requests halve; empty if there is none."""
+        leader = self._leader(shard)
+        span = leader.descriptor.span
+        return halving([key for key in leader.load.sample() if key in span], span.start, span.end) or b""
+
     async def _survey(self, shard: ShardId) -> Balance:
-        replica = self._led(shard)
+        """Where the bytes of a shard are, by the sizes of its files, once its loads have become versions."""
+        async with self._leader(shard).loads_paused(LOADS_SECONDS):
+            return await self._balance(self._led(shard))
+
+    async def _balance(self, replica: Replica) -> Balance:
         span = replica.descriptor.span
         start, end = mvcc.versions_of(span.start, span.end)
         await replica.flush()
@@ -150,21 +171,72 @@ class ShardLeaders:
             raise ConsensusError(f"the members of shard {shard} are changing", hint="Try again.")
         if self._host.lacks_space():  # until they are compacted, both halves hold all files
             raise ConsensusError(f"the leader of shard {shard} has too little room on its disk", hint="Try again.")
-        voters, match = replica.members.voters, replica.followers()
-        fit = sum(match.get(NodeId(node), 0) >= replica.last_index - BEHIND_MAX for node in voters)
-        if 2 * fit <= len(voters):
+        voters = replica.members.voters
+        if 2 * sum(_keeps_up(replica, NodeId(node)) for node in voters) <= len(voters):
             raise ConsensusError(f"too few replicas of shard {shard} have caught up", hint="Try again.")
         await replica.flush()
 
-    async def _cut(self, asked: tuple[ShardId, int, bytes, ShardId, int]) -> ShardDescriptor:
-        shard, serving_term, at, child, epoch = asked
+    async def _cut(self, asked: tuple[ShardId, int, bytes, ShardId]) -> ShardDescriptor:
+        shard, attempt, at, child = asked
+        async with self._leader(shard).loads_paused(LOADS_SECONDS):
+            await self._ready(shard)
+            replica = self._led(shard)
+            epoch = replica.descriptor.epoch + 1
+            return await self._order((shard, Split(child, at, epoch, self._host.node, replica.led_term, attempt)))
+
+    async def _seal(self, asked: tuple[ShardId, int, int]) -> Merge:
+        """Seal a shard. The answer is the command that makes it a part of its neighbour, in the given epoch."""
+        shard, attempt, epoch = asked
+        async with self._leader(shard).loads_paused(LOADS_SECONDS):
+            sealed = await self._order((shard, Seal(attempt, sealed=True)))
         replica = self._led(shard)
-        command = Split(child, at, epoch, self._host.node, replica.led_term, serving_term)
-        outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        replica.propose(command, lambda o: None if outcome.done() else outcome.set_result(o))
-        if await asyncio.shield(outcome) is Outcome.UNKNOWN:
-            raise ConsensusError(f"shard {shard} is not led here any more")
+        return Merge(attempt, shard, sealed.span, epoch, replica.kept_from, sealed.absorbed, replica.ledger)
+
+    async def _order(self, asked: tuple[ShardId, Begin | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
+        """Apply a command, also in a sealed shard; what the shard is then."""
+        shard, command = asked
+        replica = self._led(shard)
+        if isinstance(command, Begin | Absorb):
+            done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+            replica.propose(command, lambda outcome: None if done.done() else done.set_result(outcome))
+            outcome = await done
+        elif command.serving_term != replica.state.serving_term:
+            outcome = Outcome.REFUSED  # the log would refuse it too, but the tenure would end for nothing
+        elif isinstance(command, Seal) and command.sealed == replica.sealed:
+            outcome = Outcome.APPLIED
+        else:
+            outcome = await self._leaders.reshape(replica, command)
+        if outcome is not Outcome.APPLIED:
+            raise ConsensusError(f"shard {shard} cannot be split or merged now", hint="Try again in a moment.")
         return replica.descriptor
+
+    async def _page(self, asked: tuple[ShardId, int, bytes]) -> list[Pair]:
+        """The next pairs of a shard's engine. With an attempt's number, the shard must be sealed for that attempt."""
+        shard, attempt, at = asked
+        replica = self._led(shard)
+        if attempt and not (replica.sealed and replica.state.serving_term == attempt):
+            raise ConsensusError(f"shard {shard} is not sealed any more", hint="Try again.")
+        span, state = replica.descriptor.span, replica.engine.snapshot()
+        spans = [(max(start, at), end) for start, end in sorted(mvcc.everything_of(span.start, span.end)) if at < end]
+        try:
+            return await self._blocking.run(partial(_page_of, state, spans))
+        finally:
+            state.close()
+
+
+def _keeps_up(replica: Replica, node: NodeId) -> bool:
+    return replica.followers().get(node, 0) >= max(1, replica.last_index - BEHIND_MAX)
+
+
+def _page_of(state: Snapshot, spans: list[tuple[bytes, bytes]]) -> list[Pair]:
+    page, size = [], 0
+    for start, end in spans:
+        for key, value in state.scan(start, end):
+            page.append((key, value))
+            size += len(key) + len(value)
+            if size >= PAGE_BYTES:
+                return page
+    return page
 
 
 def _pairs(state: Snapshot, start: bytes, end: bytes) -> list[Pair]:

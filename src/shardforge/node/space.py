@@ -1,6 +1,6 @@
 """Watches a node's disk: warns, cleans up, and tells the others when it is full.
 
-What follows from a full disk is decided by the leading node (`controller`): who leads, and which writes are refused.
+What follows from a full disk is decided by the controller: who leads, and which writes are refused.
 """
 
 from __future__ import annotations

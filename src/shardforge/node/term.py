@@ -1,7 +1,8 @@
-"""Runs this node's leader terms, and the cluster's controller that goes with each.
+"""The life of a node among the others: it joins, serves its clients, and joins again when it was declared dead.
 
-`leadership` says when; here a leader term is made, opened to sessions, and ended. Invariant: nothing of a leader term
-outlives it: its sessions end with it, and so does its controller.
+While it leads the meta shard, it also looks after the cluster. Sessions do not notice who does that.
+
+Invariant: every term that was begun is ended, once, whoever is cancelled meanwhile. Its sessions end with it.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final, Protocol
 
@@ -21,78 +22,53 @@ from shardforge.config import Config
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
-from shardforge.node.calls import NOTHING, Method
-from shardforge.node.commit_outcomes import CommitOutcomes
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders, Supervisor
-from shardforge.node.follower_reads import FollowerReads
 from shardforge.node.keyring import Keyring
-from shardforge.node.leadership import LeadershipWatcher
-from shardforge.node.remote_shards import neighbours
-from shardforge.node.replica_reads import ReplicaReads
+from shardforge.node.leadership import hand_over
 from shardforge.node.serving_term import ServingTerm
 from shardforge.node.shard_leaders import ShardLeaders
-from shardforge.node.unreadable import tell_unreadable
+from shardforge.node.stale_reads import StaleReads
 from shardforge.ports import Blocking, Clock
-from shardforge.server.sessions import SERVING_SECONDS, TermEndedError
-from shardforge.shard.host import Host
-from shardforge.shard.remote.service import ShardService
-from shardforge.sql.execute.remote_filter.reading import read_remote_filter
-from shardforge.sql.remote.catalog import RemoteCatalog
-from shardforge.sql.remote.session import give_back, work_of
-from shardforge.sql.session.gateway_work import GatewayWork
+from shardforge.shard.services import ShardServices
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry import Telemetry
-from shardforge.txn.standby import StandbyStore
-from shardforge.txn.store import NeighboursOf, Store
+from shardforge.txn.store import Store
 
-HAND_OVER_SECONDS = 3.0
-PATIENCE_SECONDS = 1.0
-"""How long transactions have to end before this node lets another one lead. Whoever begins one waits meanwhile."""
+RETRY_SECONDS: Final = 1.0
+LOOK_SECONDS: Final = 0.5
+"""How often the lease is looked at. Looks are counted rather than seconds, so a pause of this process counts once."""
+STANDBY_LOOKS: Final = 2
+"""After so many looks without a lease, new clients get stale reads."""
+CUT_OFF_LOOKS: Final = 14
+"""After so many, the sessions end, so that their clients turn to another node."""
 
 log = logging.getLogger("shardforge.node")
-
-
-DEFINED: Final = Method("catalog.defined", tuple[int, int], NOTHING, seconds=1.0)
-"""Tells a node that has a copy of the catalog which leadership's has reached which position."""
-RECALL: Final = Method("table.recall", int, NOTHING, seconds=2.0)
-"""Ends the loans of a table to a node's sessions (`sql.catalog.loans`)."""
-WORK: Final = Method("session.work", int, GatewayWork, seconds=0.5)
-"""Asks a node what its sessions of a leader term have run there."""
-ROLL_CALL: Final = Method("session.roll_call", int, NOTHING, seconds=SERVING_SECONDS)
-"""Answered when a node's sessions have made their claims in a leader term (`sql.session.claims`)."""
 
 
 class Sessions(Protocol):
     """The sessions of this node's clients."""
 
-    remote: Instance | None
-    """The instance for sessions here whose transactions another node holds."""
-
     def serve(self, instance: Instance) -> None:
-        """Let sessions of a leader term begin."""
+        """Let the sessions of a term begin."""
         ...
 
-    async def end_term(self, reason: TransactionError, patience: float = 0.0) -> None:
-        """End all of them, and let none begin; what is under way has `patience` seconds to end by itself."""
+    async def end_term(self, reason: TransactionError) -> None:
+        """End all of them, and let none begin."""
         ...
 
     async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:
         """End the sessions of another instance, which serve stale reads."""
         ...
 
-    async def claims_made(self, term: int) -> None:
-        """Return when no client has anything to claim in a leader term."""
-        ...
-
 
 class TermRunner:
-    """Runs one node's leader terms."""
+    """Runs one node's terms, one after the other."""
 
     def __init__(
         self,
         config: Config,
-        host: Host,
+        services: ShardServices,
         peering: NodeAgent,
         sessions: Sessions,
         clock: Clock,
@@ -103,224 +79,163 @@ class TermRunner:
         founders: Founders,
         keyring: Keyring,
         started_us: int,
+        machine: NodeId | None = None,
     ) -> None:
-        """`settings` bound what its controllers move."""
-        self._config = config
-        self._host = host
-        self._peering = peering
-        self._sessions = sessions
-        self._clock = clock
-        self._blocking = blocking
-        self._telemetry = telemetry
-        self._random = randomness
-        self._settings = settings
-        self._founders = founders
-        self._keyring = keyring
-        self._started_us = started_us
-        self._service = ShardService(host, peering.network, read_remote_filter)
-        self._leaders = ShardLeaders(host, peering.calls, blocking)
-        self._supervisor: Supervisor | None = None
-        self._giving_way: asyncio.Task[None] | None = None
-        self._beside: list[asyncio.Task[None]] = []
-        """Work that ends with the controller."""
-        self._has_served = False
-        peering.calls.answer(DEFINED, self._on_defined)
-        peering.calls.answer(RECALL, self._on_recall)
-        peering.calls.answer(WORK, self._on_work)
-        peering.calls.answer(ROLL_CALL, sessions.claims_made)
-        self.following = FollowerReads(
+        """It starts and stops the `services`. `settings` bound what its controllers move."""
+        self.services = services
+        self.term: ServingTerm | None = None
+        """The present term; None while this node joins."""
+        self.following = StaleReads(
+            config, services, clock, telemetry, randomness, logs.set_level, started_us, sessions.end_sessions
+        )
+        self._begin = partial(
+            ServingTerm.begin,
+            services,
             config,
-            host,
-            peering.calls,
             clock,
+            blocking,
             telemetry,
             randomness,
             logs.set_level,
             started_us,
-            peering.closed,
-            peering.leading_node,
-            self._store,
-            sessions.end_sessions,
+            machine,
         )
-        self.replica_reads = ReplicaReads(
-            host, peering.network, peering.leading_node, lambda: self.leading.serving_term
-        )
-        self.commit_outcomes = CommitOutcomes(host, peering.calls, clock, lambda: self.leading.serving_term)
-        self.leading: LeadershipWatcher = LeadershipWatcher(host, self._begin, self._began, self._ends, self._stand_by)
+        self._config = config
+        self._host = services.host
+        self._peering = peering
+        self._sessions = sessions
+        self._clock = clock
+        self._blocking = blocking
+        self._settings = settings
+        self._founders = founders
+        self._keyring = keyring
+        self._leaders = ShardLeaders(services, peering.calls, blocking)
+        self._supervisor: Supervisor | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._closing: asyncio.Task[None] | None = None
+        self._first: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        """The outcome of the first attempt to begin a term."""
 
     @property
     def controller(self) -> ClusterController | None:
-        """The cluster's controller, while this node serves."""
+        """The cluster's controller, while this node leads the meta shard."""
         return None if self._supervisor is None else self._supervisor.controller
 
     def start(self) -> None:
-        """Begin to follow the leaderships, and the timestamps that another node closes."""
-        self.leading.start()
+        """Begin to lead shards, and to join. The host has been started."""
+        self.services.start()
         self.following.start()
+        self._task = asyncio.create_task(self._run(), name="terms")
 
-    def _store(self) -> Store | StandbyStore | None:
-        return None if self.leading.serving_term is None else self.leading.serving_term.store
+    async def first_term(self) -> None:
+        """Return when this node serves for the first time. Raises DatabaseError when it cannot."""
+        failure = await asyncio.shield(self._first)
+        if failure is not None:
+            raise failure
 
-    async def _begin(self) -> ServingTerm:
-        return await ServingTerm.begin(
-            self._host,
+    # ---- terms -----------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        while True:
+            try:
+                self.term = term = await self._begin()
+            except Exception as error:  # whatever it is: a node that gave up would still lead its shards
+                log.error("could not begin to serve: %s", error, exc_info=not isinstance(error, DatabaseError))
+                self._attempted(error)
+                self._host.resign_where_damaged()
+                await self._clock.sleep(RETRY_SECONDS)
+                continue
+            log.info("this node has joined the others, and serves")
+            term.store.while_controller(partial(self._control, term.store))
+            term.store.while_controller(LocalCluster(term.instance).cancel_abandoned)
+            self._sessions.serve(term.instance)
+            self._attempted(None)
+            await self._end(await self._watch(term.store))
+
+    def _attempted(self, failure: Exception | None) -> None:
+        if not self._first.done():
+            self._first.set_result(failure)
+
+    async def _watch(self, store: Store) -> str:
+        """Return why the term is over. Meanwhile this node stands by whenever it has no lease."""
+        membership, looks = store.membership, 0
+        while not membership.ended.done():
+            looks = 0 if membership.held() else looks + 1
+            if not looks:
+                await self.following.end_standby()
+            elif looks >= CUT_OFF_LOOKS:
+                return "this node cannot reach a majority of the cluster"
+            elif looks >= STANDBY_LOOKS:
+                self.following.stand_by()
+            await asyncio.wait([membership.ended], timeout=LOOK_SECONDS)
+        return "the other nodes took this one for lost"
+
+    async def _end(self, why: str) -> None:
+        """Return when the term has ended, which it does though the caller be cancelled."""
+        term, self.term = self.term, None
+        if term is not None:
+            log.info("the sessions end, because %s", why)
+            self._closing = asyncio.create_task(self._close(term, why), name="end of term")
+        if self._closing is not None:
+            await asyncio.shield(self._closing)
+
+    async def _close(self, term: ServingTerm, why: str) -> None:
+        await self._sessions.end_term(
+            TransactionError(f"terminating connection because {why}", "57P01", hint="Connect again, to any node.")
+        )
+        await term.end()
+
+    # ---- while it leads the meta shard -----------------------------------------------------------
+
+    async def _control(self, store: Store) -> None:
+        """Look after the cluster, until cancelled."""
+        log.info("this node leads the meta shard, and is the controller")
+        self._supervisor = supervisor = Supervisor(
             self._config,
+            self._host,
+            self._peering,
+            store,
             self._clock,
             self._blocking,
-            self._telemetry,
-            self._random,
-            logs.set_level,
-            self._started_us,
-            self._neighbours(),
-            claimed=self._has_served or len(self._nodes()) > 1,
+            self._leaders,
+            self._settings,
+            self._founders,
+            lambda node: self._host.meta.hand_over(node),
         )
-
-    def _nodes(self) -> list[NodeId]:
-        """All nodes that this one knows of, itself included."""
-        members = self._host.meta.members
-        known = (self._host.node, *members.voters, *members.learners, *dict(self._peering.book.nodes))
-        return sorted({NodeId(node) for node in known})
+        supervisor.start()
+        try:
+            await self._keyring.distribute(store.coordinator, self._members, self._clock)
+            await asyncio.Event().wait()
+        finally:
+            if self._supervisor is supervisor:
+                self._supervisor = None
+            await supervisor.stop()
 
     def _members(self) -> Sequence[Member]:
         return () if self.controller is None else self.controller.members
 
-    async def _call_roll(self, serving_term: ServingTerm) -> None:
-        async def ask(node: NodeId) -> None:
-            try:
-                await self._peering.calls.to(node, ROLL_CALL, serving_term.instance.catalog.term)
-            except DatabaseError as error:
-                log.debug("node %d does not answer the roll call: %s", node, error)
-
-        await serving_term.call_roll(asyncio.gather(*map(ask, self._nodes())))
-
-    def _neighbours(self) -> NeighboursOf:
-        peering = self._peering
-        return neighbours(self._host, self._service, peering.network, peering, self._clock, lambda: self.controller)
-
-    def _stand_by(self) -> Awaitable[ServingTerm] | None:
-        applied = {replica.id: replica.applied for replica in self._host.replicas}
-        closed = self._peering.closed
-        timestamp = closed.usable(applied)
-        if not timestamp:
-            return None
-        return ServingTerm.stand_by(
-            self._host,
-            timestamp,
-            closed.closed_us,
-            self._config,
-            self._clock,
-            self._telemetry,
-            self._random,
-            logs.set_level,
-            self._started_us,
-        )
-
-    async def _on_defined(self, reached: tuple[int, int]) -> None:
-        remote = self._sessions.remote
-        if remote is not None and isinstance(remote.catalog, RemoteCatalog):
-            remote.catalog.hear(*reached)
-
-    async def _tell_defined(self, node: NodeId, term: int, position: int) -> None:
-        await self._peering.calls.to(node, DEFINED, (term, position))
-
-    async def _on_recall(self, table: int) -> None:
-        if self._sessions.remote is not None:
-            await give_back(self._sessions.remote, table)
-
-    async def _on_work(self, term: int) -> GatewayWork:
-        return GatewayWork() if self._sessions.remote is None else work_of(self._sessions.remote, term)
-
-    async def _ask_gateways(self, term: int) -> list[GatewayWork]:
-        others = [node for node in self._nodes() if node != self._host.node]
-        asked = [self._peering.calls.to(node, WORK, term) for node in others]
-        answers = await asyncio.gather(*asked, return_exceptions=True) if asked else []
-        return [await self._on_work(term), *(answer for answer in answers if isinstance(answer, GatewayWork))]
-
-    def _began(self, serving_term: ServingTerm) -> None:
-        copies, calls = serving_term.instance.copies, self._peering.calls
-        copies.tell = self._tell_defined
-        loans = serving_term.instance.catalog.locks.loans
-        loans.recall_from = lambda node, table: copies.obeyed(node, calls.to(node, RECALL, table))
-        self._sessions.serve(serving_term.instance)
-        store = serving_term.store
-        if isinstance(store, Store):
-            self._supervisor = supervisor = Supervisor(
-                self._config,
-                self._host,
-                self._peering,
-                store,
-                self._clock,
-                self._blocking,
-                self._leaders,
-                self._settings,
-                self._founders,
-                self._yield_to,
-            )
-            supervisor.start()
-            serving_term.instance.ask_gateways = partial(self._ask_gateways, serving_term.instance.catalog.term)
-            self._has_served = True
-            distribution = self._keyring.distribute(store.coordinator, self._members, self._clock)
-            self._beside = [
-                asyncio.create_task(distribution, name="cluster key"),
-                asyncio.create_task(self._call_roll(serving_term), name="roll call"),
-                asyncio.create_task(LocalCluster(serving_term.instance).cancel_abandoned(), name="abandoned restores"),
-                asyncio.create_task(tell_unreadable(self._host, serving_term.instance, self._clock), name="unreadable"),
-            ]
-
-    async def _ends(self, serving_term: ServingTerm) -> None:
-        serving_term.instance.claims.ended = True
-        supervisor, self._supervisor = self._supervisor, None
-        if supervisor is not None:
-            await supervisor.stop()
-        for task in self._beside:
-            task.cancel()
-        await asyncio.gather(*self._beside, return_exceptions=True)
-        await self._sessions.end_term(
-            TermEndedError(
-                "terminating connection because another node leads the cluster now",
-                "57P01",
-                hint="Connect again: the connection will be served by the node that leads.",
-            ),
-            patience=0.0 if serving_term.standby or not serving_term.stands else PATIENCE_SECONDS,
-        )
-
-    # ---- giving way -------------------------------------------------------------------------------
-
-    def _yield_to(self, node: NodeId) -> None:
-        """Let another node lead, because this one is to hold no replicas."""
-        if self._giving_way is None or self._giving_way.done():
-            self._giving_way = asyncio.create_task(self._give_way(node), name="yield")
-
-    async def _give_way(self, node: NodeId) -> None:
-        await self.leading.give_way(node, HAND_OVER_SECONDS)
-        self.leading.resume()
-
     # ---- stopping --------------------------------------------------------------------------------
 
     async def hand_over(self) -> None:
-        """Let another node take over before this one stops, if one can."""
-        successor = self._successor()
-        if successor is not None:
-            log.info("node %d takes over", successor)
-            await self.leading.give_way(successor, HAND_OVER_SECONDS)
+        """Let other nodes lead this one's shards, and leave the roster. Its clients have gone."""
+        alive = self._alive()
+        await hand_over(self._host, alive)
+        await self._leave()
+        await hand_over(self._host, alive)  # the controller may have given some back meanwhile
 
-    def _successor(self) -> NodeId | None:
-        """The node that can lead when this node stops: the voter with most of the log; None when nobody else can."""
-        host = self._host
-        if not host.meta_leads or host.alone:
-            return None
-        voters = [
-            (match, node)
-            for node, match in host.meta.followers().items()
-            if node in host.meta.members.voters and node != host.node
-        ]
-        return max(voters)[1] if voters else None
+    def _alive(self) -> set[NodeId]:
+        if self.term is None:
+            return set(dict(self._peering.book.nodes))
+        return set(self.term.store.membership.roster.values())
+
+    async def _leave(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+        await self._end("this node stops")
 
     async def stop(self) -> None:
-        """End the leader term, for good."""
-        await self.leading.stop()
-        if self._giving_way is not None:
-            self._giving_way.cancel()
-            await asyncio.gather(self._giving_way, return_exceptions=True)
+        """End the term for good, and lead no more."""
+        await self._leave()
         await self.following.stop()
-        await self.replica_reads.stop()
+        await self.services.stop()

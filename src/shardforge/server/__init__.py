@@ -3,8 +3,8 @@
 `Server` (`server.py`) listens on the node's one address. `listener.py` finds the protocol of each connection by its
 first byte: PostgreSQL (`pgwire`), gRPC (`grpc`) or another node (`peer`).
 
-`Sessions` (`sessions.py`) stands below the protocols. It knows on which instance of the database a session runs, or
-which other node serves it, and ends sessions when this node ceases to serve.
+`Sessions` (`sessions.py`) stands below the protocols. It knows on which instance of the database a session runs, and
+ends sessions when this node ceases to serve.
 
 Invariant: both client protocols share one rule for who has to prove a password (`authentication.py`).
 """

@@ -1,4 +1,4 @@
-"""Which sessions a node that does not serve answers by itself, at closed timestamps, and which it passes on.
+"""Which sessions a node answers by follower reads, at closed timestamps.
 
 Whoever writes must not be refused (25006) because of a default. So a session that asks for `bounded` or `eventual`
 itself is answered, unless it says that it writes; where only the role's or the cluster's default is such a level, it
@@ -36,7 +36,7 @@ def level_for(given: Mapping[str, str], role: Mapping[str, str], cluster: str) -
         reads_only = (writes or _kept(role, READ_ONLY)) == "on"
         return (_kept(role, LEVEL) or cluster) if reads_only else "strong"
     except QueryError:
-        return "strong"  # whoever serves says what is wrong
+        return "strong"  # the login says what is wrong
 
 
 def _kept(settings: Mapping[str, str], name: str) -> str | None:
@@ -45,16 +45,16 @@ def _kept(settings: Mapping[str, str], name: str) -> str | None:
 
 
 async def follower_of(sessions: Sessions, user: str, database: str, given: Mapping[str, str]) -> Instance | None:
-    """The instance that answers a session here; None: it is for the leading node."""
+    """The instance for a session of follower reads; None: the session reads strongly."""
     following = sessions.following
-    if following is None or sessions.serves:
+    if following is None or not following.follows:
         return None
     cluster = sessions.config.replication.consistency_level
     level = level_for(given, following.defaults(user, database), cluster)
     if level == "strong":
         return None
     instance = await following.ready(level)
-    if instance is None or sessions.serves:
+    if instance is None:
         return None
     role = instance.catalog.role_named(user)
     found = instance.catalog.database_named(database)
@@ -62,5 +62,4 @@ async def follower_of(sessions: Sessions, user: str, database: str, given: Mappi
         return None  # it may be there by now
     if level_for(given, session_defaults(found, role), cluster) != level:
         return None
-    instance.interrupt_session = sessions.interrupt_session
     return instance

@@ -93,11 +93,14 @@ class Links:
         link.close()
 
     def hand_on(self, client: socket.socket) -> bool:
-        """Give a client to the process with the fewest. False: that is this one, or the other cannot take it."""
+        """Give a client to the process with the fewest. False: that is this one, or the other cannot take it.
+
+        Among equals it is another one, because a first process may also be the controller.
+        """
         now = asyncio.get_running_loop().time()
         willing = [link for link, share in self._shares.items() if not share.hangs(now)]
         link = min(willing, key=lambda one: self._shares[one].clients, default=None)
-        if link is None or self._shares[link].clients >= self._clients():
+        if link is None or self._shares[link].clients > self._clients():
             return False
         try:
             socket.send_fds(link, [b"c"], [client.fileno()])

@@ -1,46 +1,39 @@
 """The sessions of one node, below the protocols that clients speak.
 
-A protocol asks here on which instance a client's session runs, or which node serves it (`on_leading_node`), begins the
-session (`begin`), and names the client that it belongs to (`clients`), so that others can cancel its statement or end
-it. When the node ceases to serve, `end_term` ends every session that ran on it.
+A protocol asks here on which instance a client's session runs (`serving`), begins the session (`begin`), and names the
+client that it belongs to (`clients`), so that others can cancel its statement or end it. When the node ceases to serve,
+`end_term` ends every session that ran on it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hmac
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Protocol, TypeVar
+from collections.abc import Callable, Mapping
+from typing import Protocol
 
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, TransactionError
-from shardforge.ids import NodeId
 from shardforge.ports import Clock
+from shardforge.server.siblings import Siblings
 from shardforge.server.statement_log import StatementLog
-from shardforge.server.steps import Steps
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import login_key
 from shardforge.sql.catalog.privileges import access_of, rights_of
 from shardforge.sql.catalog.roles import session_defaults
-from shardforge.sql.remote.replicas import Outcomes, Replicas
-from shardforge.sql.remote.session import RemoteSession
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Process
-from shardforge.sql.session.restorable import restorable_of
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.parameters import normalized, usable
 from shardforge.sql.session.settings.roles import IDENTITY, NO_ROLE, ROLE
 from shardforge.sql.session.settings.values import Settings
 from shardforge.telemetry import Telemetry
-from shardforge.txn.writes import WriteMemory
-
-T = TypeVar("T")
+from shardforge.txn.store import Store
 
 SERVING_SECONDS = 10.0
-"""How long a client that connects waits for a node that leads."""
-PAUSE_SECONDS_MIN = 0.02
-PAUSE_SECONDS_MAX = 1.0
-"""How long is waited at most before it is looked again which node serves: longer, the longer there has been none."""
+"""How long a client that connects waits for this node to serve."""
+LEASE_LOOK_SECONDS = 0.1
+"""How often it looks meanwhile whether a lapsed lease has been renewed."""
 
 _STANDBY = {
     "in_hot_standby": "on",
@@ -52,30 +45,31 @@ _STANDBY = {
 class Client(Protocol):
     """The owner of a session: a connection, or a gRPC call."""
 
-    def interrupt(self, reason: QueryError, *, everywhere: bool = True) -> None:
-        """Cancel the statement that runs now, if one does; `everywhere`: also where another node runs it."""
+    def interrupt(self, reason: QueryError) -> None:
+        """Cancel the statement that runs now, if one does."""
         ...
 
     def terminate(self, reason: QueryError | TransactionError) -> None:
         """End the session, and tell the client why."""
         ...
 
-    def shut_down(self, reason: TransactionError) -> None:
-        """End the session as soon as the client has nothing under way, which one call or transaction may be."""
-        ...
-
     @property
     def closed(self) -> asyncio.Future[None]:
-        """Done when nothing of its present session is left here."""
+        """Done when nothing of its session is left."""
         ...
 
 
 class FollowerSessions(Protocol):
-    """Which sessions this node answers by itself while another one serves (`node.follower_reads`)."""
+    """The sessions that this node answers from its own replicas, with old data (`node.stale_reads`)."""
+
+    instance: Instance | None
+    """The instance of follower reads; None while there are none."""
+    standby: Instance | None
+    """The instance for all other new sessions, while this node reaches no majority."""
 
     @property
-    def instance(self) -> Instance | None:
-        """The instance that these sessions run on; None while there are none."""
+    def follows(self) -> bool:
+        """Whether new sessions may get follower reads."""
         ...
 
     def defaults(self, user: str, database: str) -> Mapping[str, str]:
@@ -87,121 +81,67 @@ class FollowerSessions(Protocol):
         ...
 
 
-class TermEndedError(TransactionError):
-    """Another node leads now, or will. Clients go on there, unless their sessions are tied to this one."""
-
-
-class NotTaken(Exception):  # noqa: N818  # an outcome
-    """A node that was thought to serve does not, or cannot be reached: nothing was carried out there."""
-
-
 class Sessions:
     """The sessions of one node."""
 
-    def __init__(self, config: Config, telemetry: Telemetry, clock: Clock) -> None:
+    def __init__(self, config: Config, telemetry: Telemetry, clock: Clock, siblings: Siblings | None = None) -> None:
         self.config = config
         self.telemetry = telemetry
         self.log = StatementLog(config, telemetry, clock)
         self.instance: Instance | None = None
         """The instance that sessions run on; None while this node does not serve."""
         self.following: FollowerSessions | None = None
-        """Set where other nodes may serve."""
-        self.replicas: Replicas | None = None
-        """The replicas of this node, for queries of clients whose transactions another one holds."""
-        self.outcomes: Outcomes | None = None
-        """The outcomes of commits whose leader was lost."""
-        self.other_leading_node: Callable[[], NodeId | None] = lambda: None
-        """Which other node serves clients; None: this one does, or nobody is known to."""
-        self.on_look: Callable[[], None] = lambda: None
-        """Told whenever another node may lead."""
-        self.cancel_at: Callable[[NodeId | None, int, bytes], None] = lambda node, process_id, secret: None
-        """Has another node, or all others (None), cancel the statement that it runs for a session (`cancel_run`)."""
-        self.remote: Instance | None = None
-        """The instance of the sessions here whose leader is another node (`server.remote`)."""
-        self.remote_memory = WriteMemory(config.sql.transaction_bytes, config.sql.stream_bytes)
-        """The memory for the writes of those sessions that the leader does not know yet."""
-        self.steps = Steps()
-        """The requests of transactions that are held here and run on other nodes."""
+        self.cancel_elsewhere: Callable[[int, bytes], None] = lambda process_id, secret: None
+        """Passes a cancel request on to the node that has the session."""
         self.clock = clock
         self.clients: dict[Session, Client] = {}
-        self.claimants: set[asyncio.Future[None]] = set()
-        """One for each client that is on its way to the next leader with a claim; done when it is there."""
         self.serving_seconds = SERVING_SECONDS
-        self._waiting: list[asyncio.Future[None]] = []
+        self._served: asyncio.Future[None] | None = None
+        """Done when this node next begins to serve; None while nobody waits for that."""
         self._login_key = b""
+        self._siblings = siblings
+        if siblings is not None:
+            telemetry.on_connections = siblings.note_sessions
 
     # ---- who serves ------------------------------------------------------------------------------
 
     def serve(self, instance: Instance) -> None:
         """Let sessions begin."""
-        instance.interrupt_session = self.interrupt_session
         self.instance = instance
-        self.look_again()
-
-    def look_again(self) -> None:
-        """Another node may serve now: let those who wait for one ask it."""
-        self.on_look()
-        waiting, self._waiting = self._waiting, []
-        for waiter in waiting:
-            _settle(waiter)
+        if self._siblings is not None and isinstance(instance.store, Store):
+            self._siblings.note_start(instance.store.membership.start)
+        served, self._served = self._served, None
+        if served is not None:
+            served.set_result(None)
 
     @property
     def serves(self) -> bool:
         """Whether this node serves, and not only what it holds of the past."""
-        return self.instance is not None and not self.instance.standby
+        return self.instance is not None and self.instance.store.coordinator.serves()
 
     @property
     def instances(self) -> list[Instance]:
-        """The instances that sessions run on: the one that serves, and the one that answers followers' reads."""
-        following = None if self.following is None else self.following.instance
-        return [one for one in (self.instance, following) if one is not None]
+        """The instances that sessions run on: the one that serves, and those of stale reads."""
+        stale = () if self.following is None else (self.following.instance, self.following.standby)
+        return [one for one in (self.instance, *stale) if one is not None]
 
     async def serving(self) -> Instance:
-        """The instance, awaited for a while if this node does not serve yet. Raises ConsensusError 57P03."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.serving_seconds
-        while self.instance is None and loop.time() < deadline:
-            await self._wait_serving(deadline - loop.time())
-        if self.instance is None:
-            raise _nobody_serves()
-        return self.instance
+        """The instance, awaited for a while if this node does not serve yet. Raises ConsensusError 57P03.
 
-    async def on_leading_node(self, ask: Callable[[NodeId], Awaitable[T]]) -> T | None:
-        """The result of `ask` for the other node that serves; None when this one does.
-
-        While no node serves, or the one that did raises NotTaken, it is looked again who serves, for a while.
-        Raises ConsensusError 57P03 in the end.
+        Without its lease a node admits clients only to stale reads: the others may have changed roles and passwords.
         """
         loop = asyncio.get_running_loop()
-        begun, detail = loop.time(), ""
+        deadline = loop.time() + self.serving_seconds
         while True:
-            target = self.other_leading_node()
-            if target is not None:
-                try:
-                    return await ask(target)
-                except NotTaken as refusal:
-                    detail = str(refusal)
-            elif self.instance is not None:
-                return None
-            waited = loop.time() - begun
-            if waited >= self.serving_seconds:
-                raise _nobody_serves(detail)
-            pause = min(max(PAUSE_SECONDS_MIN, waited / 4), PAUSE_SECONDS_MAX)
-            await self._wait_serving(min(pause, self.serving_seconds - waited))
-
-    async def _wait_serving(self, seconds: float) -> None:
-        """Return when this node serves, or after a while."""
-        if self.instance is None:
-            loop = asyncio.get_running_loop()
-            waiter: asyncio.Future[None] = loop.create_future()
-            self._waiting.append(waiter)
-            timer = loop.call_later(seconds, _settle, waiter)
-            try:
-                await waiter
-            finally:
-                timer.cancel()
-                if waiter in self._waiting:
-                    self._waiting.remove(waiter)
+            standby = None if self.following is None else self.following.standby
+            instance = self.instance if self.serves else standby
+            if instance is not None:
+                return instance
+            if loop.time() >= deadline:
+                raise _nobody_serves()
+            if self._served is None:
+                self._served = loop.create_future()
+            await asyncio.wait([self._served], timeout=min(LEASE_LOOK_SECONDS, deadline - loop.time()))
 
     # ---- beginning -------------------------------------------------------------------------------
 
@@ -214,12 +154,13 @@ class Sessions:
         host: str,
         given: Mapping[str, str],
         secret: bytes = b"",
-        schema: int = 0,
     ) -> Session:
         """A session for a user who has proved to be one. `given`: the settings that the client asks for.
 
-        `schema`: the temporary one that the client had at its last leader. Raises DatabaseError when there can be none.
+        Raises DatabaseError when there can be none.
         """
+        if not any(instance is one for one in self.instances):
+            raise TransactionError("this node has ceased to serve", "57P01", hint="Connect again.")
         if role is None or not role.login:
             why = f'role "{user}" does not exist' if role is None else f'role "{user}" is not permitted to log in'
             raise NetworkError(why, "28000")
@@ -232,7 +173,8 @@ class Sessions:
         if access is not None and "c" not in rights_of(access.catalog.database, access.roles):
             detail = "User does not have CONNECT privilege."
             raise QueryError(f'permission denied for database "{database}"', "42501", detail=detail)
-        if sum(len(one.sessions) for one in self.instances) >= self.config.sql.max_connections:
+        elsewhere = 0 if self._siblings is None else self._siblings.other_sessions()
+        if elsewhere + sum(len(one.sessions) for one in self.instances) >= self.config.sql.max_connections:
             self.telemetry.connections_refused_total += 1
             raise NetworkError("sorry, too many clients already", "53300")
         if 0 <= role.connection_limit <= self._sessions_of(user) and not role.superuser:
@@ -246,13 +188,27 @@ class Sessions:
             settings.set(name, value)
         settings.end_transaction(committed=True)
         settings = Settings(dict(defaults, **{name: settings.show(name) for name in given}))
-        number = instance.claims.adopt(schema, database)
-        session = Session(
-            instance, user=user, database=database, secret=secret, client=host, settings=settings, process_id=number
-        )
+        instance.interrupt_session = self.interrupt_session
+        session = Session(instance, user=user, database=database, secret=secret, client=host, settings=settings)
         if as_role != NO_ROLE:
             _become(session, as_role)
         return session
+
+    async def admit(self, session: Session, role: Role | None) -> None:
+        """Remove a session that has just begun, and raise 53300, if its role has too many in the whole cluster.
+
+        It counts itself, so two that come to different nodes at once cannot both take the last place.
+        """
+        if role is None or role.connection_limit < 0 or role.superuser:
+            return
+        try:
+            if await session.backends.count_of(session.user) > role.connection_limit:
+                raise NetworkError(f'too many connections for role "{session.user}"', "53300")
+            if session.instance not in self.instances:
+                raise TransactionError("this node has ceased to serve", "57P01")
+        except BaseException:
+            session.instance.remove(session)
+            raise
 
     def _sessions_of(self, user: str) -> int:
         return sum(session.user == user for one in self.instances for session in one.sessions.values())
@@ -279,22 +235,11 @@ class Sessions:
 
     # ---- ending ----------------------------------------------------------------------------------
 
-    async def end_term(self, reason: TransactionError, patience: float = 0.0) -> None:
-        """End every session of the instance that served, telling its client why: this node serves no more.
-
-        What is under way has `patience` seconds to end, and nothing new begins meanwhile.
-        """
+    async def end_term(self, reason: TransactionError) -> None:
+        """End every session of the instance that served, telling its client why."""
         instance, self.instance = self.instance, None
-        if instance is None:
-            return
-        if patience:
-            clients = self._clients_of(instance)
-            closing = [client.closed for client in clients]
-            for client in clients:
-                client.shut_down(reason)
-            if closing:
-                await asyncio.wait(closing, timeout=patience)
-        await self.end_sessions(instance, reason)
+        if instance is not None:
+            await self.end_sessions(instance, reason)
 
     async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:
         """End every session of an instance, telling its client why."""
@@ -305,33 +250,19 @@ class Sessions:
         if closing:
             await asyncio.wait(closing)
 
-    async def claims_made(self, term: int) -> None:
-        """Return when no client has anything to claim in a leader term, or after a while."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.serving_seconds
-        while loop.time() < deadline:
-            leaving = [client.closed for session, client in self.clients.items() if _has_claims(session, term)]
-            if not leaving and not self.claimants:
-                return
-            await asyncio.wait([*leaving, *self.claimants], timeout=deadline - loop.time())
-
     def _client_of(self, session: Process) -> Client | None:
         return self.clients.get(session) if isinstance(session, Session) else None
 
     def _clients_of(self, instance: Instance) -> list[Client]:
         return [client for session, client in self.clients.items() if session.instance is instance]
 
-    def cancel(self, process_id: int, secret: bytes) -> bool:
-        """A cancel request: end the session's statement, if the secret is right; False where it has no session here."""
-        if self.remote is not None:
-            session = self.remote.sessions.get(process_id)
-            if session is not None and session.secret and hmac.compare_digest(session.secret, secret):
-                self.interrupt_session(session, terminate=False)
-                return True
-        return self.cancel_held(process_id, secret)
+    def cancel(self, process_id: int, secret: bytes) -> None:
+        """Carry out a cancel request. Behind a load balancer it may come to any node."""
+        if not self.cancel_here(process_id, secret):
+            self.cancel_elsewhere(process_id, secret)
 
-    def cancel_held(self, process_id: int, secret: bytes) -> bool:
-        """The same, of a session that this node holds."""
+    def cancel_here(self, process_id: int, secret: bytes) -> bool:
+        """End a session's statement, if the secret is right; False when this node has no such session."""
         for instance in self.instances:
             session = instance.sessions.get(process_id)
             if session is not None and session.secret and hmac.compare_digest(session.secret, secret):
@@ -339,35 +270,16 @@ class Sessions:
                 return True
         return False
 
-    def cancel_run(self, process_id: int, secret: bytes) -> None:
-        """Another node was asked to cancel a session's statement: end it if this node runs it."""
-        for instance in (self.remote, *self.instances):
-            session = None if instance is None else instance.sessions.get(process_id)
-            if session is not None and session.secret and hmac.compare_digest(session.secret, secret):
-                client = self._client_of(session)
-                if client is not None:
-                    client.interrupt(_cancelled(), everywhere=False)
-
     def interrupt_session(self, session: Process, terminate: bool) -> bool:  # a callback
         """Cancel what a session runs, or end it; False when it has no client that could be told."""
         client = self._client_of(session)
         if client is None:
             return False
         if terminate:
-            client.terminate(QueryError("terminating connection due to administrator command", "57P01"))
+            client.terminate(shutdown_error())
         else:
             client.interrupt(_cancelled())
         return True
-
-
-def _has_claims(session: Session, term: int) -> bool:
-    """Whether a client of this node has something that an earlier leader term than this one holds for it."""
-    if isinstance(session, RemoteSession):
-        return session.term < term and session.restorable.has_claims
-    if session.gateway is not None or session.instance.catalog.term >= term:
-        return False
-    restorable = restorable_of(session)
-    return restorable is not None and restorable.has_claims
 
 
 def _become(session: Session, role: str) -> None:
@@ -380,18 +292,17 @@ def _become(session: Session, role: str) -> None:
         raise
 
 
+def shutdown_error() -> QueryError:
+    """57P01: the node stops, or somebody has terminated the session."""
+    return QueryError("terminating connection due to administrator command", "57P01")
+
+
 def _cancelled() -> QueryError:
     return QueryError("canceling statement due to user request", "57014")
 
 
-def _settle(waiter: asyncio.Future[None]) -> None:
-    if not waiter.done():
-        waiter.set_result(None)
-
-
-def _nobody_serves(detail: str = "") -> ConsensusError:
+def _nobody_serves() -> ConsensusError:
     return ConsensusError(
         "no node serves the cluster at present",
-        detail=detail,
         hint="Try again in a moment, or look at it with: shardforge cluster status",
     )

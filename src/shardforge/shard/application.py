@@ -5,8 +5,8 @@ every replica, and every replay after a crash, comes to the same batch and the s
 
 A command that names the term of its pending commits is refused in an entry of any other term (rule R1): the leader
 that checked it is not the one that ordered it. In a shard that was split, one with a key outside the span is
-refused as well: it was meant for what is another shard by then. Within a Run it is the leader term that a command
-names: the leading node keeps its pending commits whoever leads the shard, and what is sent again is told by its number.
+refused as well: it was meant for what is another shard by then. Within a Run of an old log, a command names the
+Run's `serving_term` instead.
 PURE.
 """
 
@@ -34,6 +34,7 @@ from shardforge.shard.command import (
     Command,
     Commit,
     CommitRecord,
+    Enrol,
     Forget,
     Fragment,
     Ingest,
@@ -41,6 +42,7 @@ from shardforge.shard.command import (
     KeyValue,
     Link,
     Merge,
+    Miss,
     Outcome,
     Piece,
     Prepare,
@@ -59,6 +61,7 @@ from shardforge.shard.command import (
 )
 from shardforge.shard.description import put_description
 from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.ledger import Ledger, ledger_of, put_ledger
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Outline, Write
 
@@ -68,7 +71,7 @@ ABSORBED_KEPT = 100
 """A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
 RESOLVED_BYTES_MANY = 4096
 REFUSED_KEPT = 100_000
-"""A leading node has fewer commands of one shard under way: so it can learn of each what became of it."""
+"""The applied state names the refused ones among so many commands of Runs."""
 
 Prepared: TypeAlias = Callable[[TxnId], Mapping[bytes, bytes | None] | None]
 """Knows a transaction's intents in a shard without reading them, or nothing of it."""
@@ -104,11 +107,11 @@ class Application:
         "assembled",
         "batch",
         "cleared",
-        "decided",
         "divided",
         "files",
         "has_pieces",
         "kept_from",
+        "ledger",
         "merged",
         "number",
         "promised",
@@ -164,8 +167,8 @@ class Application:
         """Engine keys that it removes from files, each list of one kind."""
         self.promised = 0
         """The change, in bytes, of what later entries are sure to write: the values of intents."""
-        self.decided: list[int] = []
-        """The numbers of its commits that have one."""
+        self.ledger: Ledger | None = None
+        """The new ledger, if this entry changes it."""
 
     def begin_entry(self, term: int) -> None:
         """The commands from here on are of another entry."""
@@ -197,8 +200,6 @@ class Application:
         if command.term != self._named or not self._holds(command.writes):
             return Outcome.REFUSED
         self._put_versions(command.writes, command.timestamp)
-        if command.number:
-            self.decided.append(command.number)
         return Outcome.APPLIED
 
     def _prepare(self, command: Prepare) -> Outcome:
@@ -221,8 +222,6 @@ class Application:
             return Outcome.REFUSED
         self._put_record(command.anchor, command.txn, Record(command.timestamp, command.participants))
         self._put_versions(command.writes, command.timestamp)
-        if command.number:
-            self.decided.append(command.number)
         return Outcome.APPLIED
 
     def _abort_record(self, command: AbortRecord) -> Outcome:
@@ -289,7 +288,7 @@ class Application:
                 remembered = mvcc.remembered_deletion(key, command.deletions_since)
                 if remembered is not None:
                     self.batch.append(remembered)
-        self._keep_from(command.horizon)
+        self._keep_from(command.horizon, Ledger(command.horizon))
         return Outcome.APPLIED
 
     def _window(self, command: Window) -> Outcome:
@@ -304,10 +303,33 @@ class Application:
             pieces = mvcc.pieces_of(start, end)  # of a load that was given up
             if self._reader.first(*pieces) is not None:
                 self.cleared.append(pieces)
-        self._keep_from(command.horizon)
+        self._keep_from(command.horizon, Ledger())
         return Outcome.APPLIED
 
-    def _keep_from(self, horizon: Timestamp) -> None:
+    def _present_ledger(self) -> Ledger:
+        return self.ledger or ledger_of(self._reader)
+
+    def _put_ledger(self, ledger: Ledger) -> None:
+        self.ledger = ledger
+        self.batch.append(put_ledger(ledger))
+
+    def _miss(self, command: Miss) -> Outcome:
+        ledger = self._present_ledger().joined(Ledger(missed=dict.fromkeys(command.starts, command.roll)))
+        missed = {start: roll for start, roll in ledger.missed.items() if start not in command.dead}
+        self._put_ledger(replace(ledger, missed=missed))
+        return Outcome.APPLIED
+
+    def _enrol(self, command: Enrol) -> Outcome:
+        ledger = self._present_ledger()
+        if command.follows != ledger.roster.version:
+            return Outcome.REFUSED
+        self._put_ledger(replace(ledger, roster=command.roster))
+        return Outcome.APPLIED
+
+    def _keep_from(self, horizon: Timestamp, further: Ledger) -> None:
+        # Replicas replay different parts of an old log, so only the `Miss` of a first tenure begins a ledger.
+        if (horizon or further.missed) and (self.ledger is not None or self._reader.get(mvcc.LEDGER_KEY) is not None):
+            self._put_ledger(self._present_ledger().joined(further))
         if horizon > self.kept_from and horizon > mvcc.kept_from(self._reader):
             self.kept_from = horizon
             self.batch.append(mvcc.put_kept_from(horizon))
@@ -345,7 +367,7 @@ class Application:
         self.shard = merged(shard, command)
         self._within = self.shard.span
         self.merged = True
-        self._keep_from(command.kept_from)
+        self._keep_from(command.kept_from, command.ledger or Ledger(command.kept_from))
         self.batch.append(put_description(self.shard))
         return Outcome.APPLIED
 
@@ -465,4 +487,6 @@ _APPLY: dict[type[Any], Callable[[Application, Any], Outcome]] = {
     Fragment: Application._fragment,
     Assemble: Application._assemble,
     Run: Application._run,
+    Miss: Application._miss,
+    Enrol: Application._enrol,
 }

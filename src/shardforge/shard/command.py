@@ -11,7 +11,7 @@ One Raft entry carries the commands of one group commit, in order.
     Collect        versions that no reader can need any more
     Window         the bound of the timestamp oracle (meta shard)
     Split          the shard's upper part becomes a shard of its own (`split`); alone in its entry
-    Begin          a leader term: what older ones still send is refused from here on
+    Begin          an attempt to merge: what earlier ones still send is refused from here on
     Seal           nothing else changes the shard any more: it is about to become a part of another; or it is not
     Absorb         a copy of such a shard's pairs, which nobody sees yet
     Merge          what was absorbed is this shard's: its span grows
@@ -21,8 +21,9 @@ One Raft entry carries the commands of one group commit, in order.
     Link           the transaction is committed: its files are linked into the engine
     Fragment       a part of a large value, which nobody sees yet
     Assemble       a Commit, Prepare or CommitRecord, one of whose values is made of fragments
-    Run            commands that the leading node numbers when it is not the leader: each is applied once, however often
-    it is sent
+    Miss           processes have not answered a roll call, and lost their locks (rule R6)
+    Enrol          the roster of processes (meta shard)
+    Run            numbered commands, which only the logs of earlier releases hold
 
 PURE.
 """
@@ -38,6 +39,7 @@ import msgspec
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
 from shardforge.shard.descriptor import Span
+from shardforge.shard.ledger import Ledger, Roster
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader
 
@@ -49,8 +51,6 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag=1):
     timestamp: Timestamp
     term: int
     writes: Sequence[KeyValue]
-    number: int = 0
-    """The number by which the gateway may ask for the outcome (`decisions`); 0: it will not."""
 
 
 class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -69,8 +69,6 @@ class CommitRecord(msgspec.Struct, frozen=True, array_like=True, tag=3):
     anchor: bytes
     participants: tuple[ShardId, ...]
     writes: Sequence[KeyValue]
-    number: int = 0
-    """The same number as in `Commit`."""
 
 
 class AbortRecord(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -122,11 +120,11 @@ class Split(msgspec.Struct, frozen=True, array_like=True, tag=10):
     """The node that proposed the split. It leads the child from the beginning, if it still leads the shard then."""
     term: int
     serving_term: int
-    """The leader term that asked for the split. One that has ended splits nothing."""
+    """The last attempt to merge that the proposer knew of. A later one refuses the split."""
 
 
 class Begin(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """A leading node takes over: its leader term, or a younger one, is in force from here on."""
+    """An attempt to merge begins. `serving_term` numbers the attempts, here and in the other commands."""
 
     serving_term: int
 
@@ -162,6 +160,8 @@ class Merge(msgspec.Struct, frozen=True, array_like=True, tag=15):
     """The right one's."""
     absorbed: tuple[ShardId, ...]
     """The shards that the right one had absorbed."""
+    ledger: Ledger | None = None
+    """The right one's; None in the logs of earlier releases."""
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag=16):
@@ -258,14 +258,29 @@ Numbered: TypeAlias = (
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """Commands of a leader term, numbered without gaps from `first` on; the first of all is 1."""
+    """Commands numbered without gaps from `first` on. Nobody proposes it, but old logs have to be applied."""
 
     serving_term: int
     first: int
     commands: Sequence[Numbered]
 
 
-Command: TypeAlias = Numbered | Split | Begin | Run
+class Miss(msgspec.Struct, frozen=True, array_like=True, tag=22):
+    """Processes have missed a roll call. What is noted of `dead` ones can go."""
+
+    roll: Timestamp
+    starts: Sequence[int]
+    dead: Sequence[int]
+
+
+class Enrol(msgspec.Struct, frozen=True, array_like=True, tag=23):
+    """The next roster. It is refused unless the present one has the version `follows`."""
+
+    follows: int
+    roster: Roster
+
+
+Command: TypeAlias = Numbered | Split | Begin | Run | Miss | Enrol
 
 
 class Intent(msgspec.Struct, frozen=True, array_like=True):
@@ -300,12 +315,12 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
-    """The engine's applied state: the last entry applied, and how far a leader term's Runs have come."""
+    """The engine's applied state: the last entry applied, and how far the Runs of an old log have come."""
 
     index: int
     term: int
     serving_term: int = 0
-    """The youngest that has begun here."""
+    """The last attempt to merge."""
     number: int = 0
     """The newest command of its Runs."""
     refused: tuple[int, ...] = ()
@@ -320,6 +335,7 @@ class Outcome(enum.Enum):
 
     APPLIED = "applied"
     REFUSED = "refused: it had no effect and never will"
+    NO_ROOM = "refused, because the disk is full"
     UNKNOWN = "the replica stopped: it may or may not take effect"
 
 

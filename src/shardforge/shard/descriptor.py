@@ -31,6 +31,11 @@ class Span(msgspec.Struct, frozen=True, array_like=True, order=True):
     def __contains__(self, key: bytes) -> bool:
         return self.start <= key < self.end
 
+    @property
+    def bounds(self) -> tuple[bytes, bytes]:
+        """The start and the end."""
+        return self.start, self.end
+
     def divide(self, at: bytes) -> tuple[Span, Span]:
         """The keys below `at`, and the others."""
         assert self.start < at < self.end, "both parts must be able to hold keys"

@@ -18,7 +18,6 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.shard.consensus import FIRST
 from shardforge.shard.counters import SnapshotCounters
-from shardforge.shard.decisions import Decisions
 from shardforge.shard.descriptor import ShardDescriptor, tiles
 from shardforge.shard.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.machine import Opened
@@ -75,8 +74,6 @@ class Host:
         self.node = node
         self.counters = LogCounters()
         self.snapshots = SnapshotCounters()
-        self.serving_term = 0
-        """The youngest leader term that this node has heard of."""
         self.lost: dict[ShardId, DamageError] = {}
         """Shards whose replica here cannot be opened, until their groups have removed it."""
         self.repaired: Sequence[str] = ()
@@ -86,7 +83,6 @@ class Host:
         self.disk = NodeSpace()
         self.lag_ms = 0.0
         """The longest that the loop was late of late: a follower's patience has to bear it."""
-        self.has_older_nodes = network.has_older_nodes
         self._files_of = files_of
         self._on_failure = on_failure
         self._blocking = blocking
@@ -94,7 +90,6 @@ class Host:
         self._clock = clock
         self._replicas: dict[ShardId, Replica] = {}
         self._listeners: list[Callable[[Replica], None]] = []
-        self._serving_term_listeners: list[Callable[[int], None]] = []
         self._split_listeners: list[Callable[[Replica, Replica], None]] = []
         self._merge_listeners: list[Callable[[Replica], None]] = []
         self._waiters: list[asyncio.Future[None]] = []
@@ -108,10 +103,9 @@ class Host:
         self._told: set[ShardId] = set()
         """The shards whose damage was reported."""
         self._repairs_told = 0
-        self._leases_asked = 0
+        self.leases_asked = 0
         self._rest = Rest(AT_REST_NS)
         self._timing = options.timing
-        self.decisions = Decisions(clock)
         self._with = Surroundings(
             node,
             clock,
@@ -128,7 +122,6 @@ class Host:
             self._keeps_logs,
             self.disk,
             CacheMemory(options.cache_bytes),
-            self.decisions,
             Turns(clock),
         )
         network.on_frame(self._on_frame)
@@ -297,21 +290,6 @@ class Host:
         """Call the listener no more."""
         self._listeners.remove(listener)
 
-    def listen_to_serving_terms(self, listener: Callable[[int], None]) -> None:
-        """Have `listener` called with each leader term that is younger than any before."""
-        self._serving_term_listeners.append(listener)
-
-    def unlisten_to_serving_terms(self, listener: Callable[[int], None]) -> None:
-        """Call the listener no more."""
-        self._serving_term_listeners.remove(listener)
-
-    def hear_serving_term(self, serving_term: int) -> None:
-        """Note that a node leads in this leader term, or did: older terms are over."""
-        if serving_term > self.serving_term:
-            self.serving_term = serving_term
-            for listener in list(self._serving_term_listeners):
-                listener(serving_term)
-
     def listen_to_splits(self, listener: Callable[[Replica, Replica], None]) -> None:
         """Have `listener` called with parent and child whenever a replica was split, before anything else happens."""
         self._split_listeners.append(listener)
@@ -384,11 +362,6 @@ class Host:
                 waiter.set_result(None)
 
     @property
-    def leads_voting(self) -> bool:
-        """Whether every replica that votes here serves as leader, as far as it knows that it votes."""
-        return all(replica.led_term for replica in self.live if self.node in replica.members.voters)
-
-    @property
     def replaying(self) -> bool:
         """Whether a shard that only this node can lead is on its way to serve."""
         waiting = (one for one in self.live if not one.led_term and one.failure is None and one.damage is None)
@@ -404,12 +377,6 @@ class Host:
     def alone(self) -> bool:
         """Whether this node is the only voter of every shard."""
         return all(replica.alone for replica in self._replicas.values())
-
-    def lease_until_us(self, now_us: int) -> int:
-        """The end of the meta shard's lease, before which no other node can serve; 0 without a lease."""
-        self._leases_asked += 1
-        meta = self.find_meta()
-        return 0 if meta is None else meta.lease_until_us(now_us)
 
     # ---- life ------------------------------------------------------------------------------------
 
@@ -494,7 +461,7 @@ class Host:
 
     def _at_rest(self) -> bool:
         """Whether for a while nothing was written here and no lease was asked for, as strong reads do."""
-        return self._rest.seen(self._clock.monotonic_ns(), self.counters.entries, self._leases_asked)
+        return self._rest.seen(self._clock.monotonic_ns(), self.counters.entries, self.leases_asked)
 
     def _late_ms(self, before_ns: int, span_ms: int) -> float:
         """The milliseconds by which a pause of `span_ms`, begun at `before_ns`, ends late."""
@@ -521,28 +488,11 @@ class Host:
         if self._waiters:
             self._wake_waiters()
 
-    def hand_over(self, to: NodeId) -> None:
-        """Let other nodes lead every shard that this one leads: `to` where it votes, else who has most of the log."""
-        for replica in self.replicas:
-            if not replica.is_leader or replica.alone:
-                continue
-            voters = {NodeId(node) for node in replica.members.voters} - {self.node}
-            match = replica.followers()
-            successor = to if to in voters else max(voters, key=lambda node: (match.get(node, 0), -node))
-            replica.hand_over(successor)
-
     def resign_where_damaged(self) -> None:
         """Let other voters lead the shards whose files are damaged here."""
         for replica in self.replicas:
             if replica.damage is not None:
                 replica.resign()
-
-    def draw_leaderships(self) -> None:
-        """Ask for the leadership of every shard that another node leads and this one votes in."""
-        for replica in self.replicas:
-            votes = self.node in replica.members.voters and replica.damage is None
-            if votes and not replica.is_leader and replica.lead is not None:
-                replica.hand_over(self.node)
 
     async def drain(self) -> None:
         """Return when everything proposed so far is applied, refused or lost."""

@@ -8,7 +8,7 @@ Invariant: entries are applied each once, and nothing but an entry, or a whole s
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -21,6 +21,7 @@ from shardforge.shard.description import described, is_sealed
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles
 from shardforge.shard.full_disk import Room
+from shardforge.shard.ledger import ledger_of
 from shardforge.shard.log import ShardLog
 from shardforge.shard.snapshot.transfer import Pins
 from shardforge.shard.surroundings import Surroundings
@@ -42,10 +43,6 @@ Opened: TypeAlias = tuple[Engine, ShardLog]
 """An engine and a log as `ShardFiles.open` gives them, opened by the caller."""
 
 
-async def nothing_lost() -> None:
-    """Do nothing: this is the callback while no leader term uses the replica."""
-
-
 class StateMachine:
     """The state of one replica of a shard. It opens its files."""
 
@@ -57,13 +54,11 @@ class StateMachine:
         opened: Opened | None = None,
     ) -> None:
         self.prepared: Prepared = nothing_prepared
-        """The leading node's knowledge of the intents here."""
-        self.recover: Callable[[], Awaitable[None]] = nothing_lost
-        """Has whoever serves learn again what leadership lost with it; awaited before anything is served."""
+        """The leader's knowledge of the intents here."""
         self.cache = NewestCache(surroundings.cache_memory)
         self.gaps = Gaps()
         self.state = NOTHING_APPLIED
-        """The last entry applied, and how far the Runs of a leader term have come."""
+        """The last entry applied."""
         self.cleared = 0
         """Entries applied that emptied spans."""
         self._promised = 0
@@ -84,8 +79,15 @@ class StateMachine:
         self.sealed = is_sealed(self.engine)
         """Whether nothing changes what it holds, until it is a part of another shard, or is not to be."""
         self.kept_from = mvcc.kept_from(self.engine)
-        """Readers below it may miss what was removed."""
-        surroundings.decisions.interrupt()
+        """Readers below it may miss what was removed, dropped tables included."""
+        self.ledger = ledger_of(self.engine)
+        self.collected: int = self.ledger.collected
+        """The ledger's, where compiled code reaches it quicker."""
+
+    def _read_horizons(self) -> None:
+        """The engine is another one."""
+        self.kept_from, self.ledger = mvcc.kept_from(self.engine), ledger_of(self.engine)
+        self.collected = self.ledger.collected
 
     @property
     def installing(self) -> bool:
@@ -217,10 +219,10 @@ class StateMachine:
             self._promised = max(0, self._promised + application.promised)
         if application.kept_from:
             self.kept_from = application.kept_from
-        if application.decided:
-            self._with.decisions.note(application.decided)
+        if application.ledger is not None or application.kept_from:
+            self.ledger = application.ledger or ledger_of(self.engine)
+            self.collected = self.ledger.collected
         if application.merged:
-            self._with.decisions.interrupt()
             assert application.shard is not None, "it grew"
             self.descriptor = application.shard
             self.cache.clear()  # it may know of keys that were its own once
@@ -283,12 +285,11 @@ class StateMachine:
         self._installing = False
         self.descriptor = described(self.engine, self.descriptor)
         self.sealed = is_sealed(self.engine)
-        self.kept_from = mvcc.kept_from(self.engine)
+        self._read_horizons()
         self.cache.clear()
         self.gaps.clear()
         self.state = applied_of(self.engine)
         self._promised = 0
-        self._with.decisions.interrupt()
         assert self.applied == index, "a snapshot's state is as of its entry"
         self._moments = {at: seen for at, seen in self._moments.items() if at > index}
 

@@ -22,6 +22,7 @@ from shardforge.shard.command import (
     CommitRecord,
     Forget,
     Fragment,
+    Miss,
     Outcome,
     Piece,
     Prepare,
@@ -50,6 +51,7 @@ _PLAIN: Final = (
     Clear,
     Begin,
     Run,
+    Miss,
 )
 
 

@@ -76,10 +76,6 @@ class NoPeers:
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Ignore the handler: no frame will arrive."""
 
-    def has_older_nodes(self) -> bool:
-        """False: there are no other nodes."""
-        return False
-
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Ignore the handler: no connection can be lost."""
 

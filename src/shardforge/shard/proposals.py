@@ -72,13 +72,13 @@ class Proposals:
         return queued[:], size
 
     def refuse(self, refuses: Callable[[Command], bool]) -> bool:
-        """Refuse some of the queued commands; whether there were any."""
+        """Refuse some of the queued commands for want of room; whether there were any."""
         queued, self.queued = self.queued, []
         refused: list[Proposal] = []
         for proposal in queued:
             (refused if refuses(proposal.command) else self.queued).append(proposal)
         for proposal in refused:
-            proposal.done(Outcome.REFUSED)
+            proposal.done(Outcome.NO_ROOM)
         return bool(refused)
 
     def take(self, proposals: list[Proposal]) -> bool:
@@ -87,6 +87,12 @@ class Proposals:
             return False
         del self.queued[: len(proposals)]
         return True
+
+    def take_all(self) -> list[Proposal]:
+        """Remove what is queued or deferred."""
+        self.undefer()
+        taken, self.queued = self.queued, []
+        return taken
 
     def logged(self, index: int, proposed: Proposed) -> None:
         """The proposals are in the log at an index."""
@@ -113,8 +119,6 @@ class Proposals:
         lost = [proposal for proposed in self._logged.values() for proposal in proposed.proposals]
         self._logged.clear()
         if queued:
-            self.undefer()
-            lost += self.queued
-            self.queued = []
+            lost += self.take_all()
         for proposal in lost:
             proposal.done(Outcome.UNKNOWN)

@@ -27,7 +27,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind, Message
 from shardforge.raft.ready import Ready
-from shardforge.scheduler.yielding import run_preemptible, yield_now
+from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
     Collect,
@@ -52,9 +52,7 @@ from shardforge.shard.repair.online import Repair
 from shardforge.shard.split import Division, division
 from shardforge.shard.surroundings import Surroundings
 from shardforge.shard.weights import are_ordinary, piece_bytes
-from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Sparse
 from shardforge.storage.files import NoSpaceError
 
 _log = logging.getLogger("shardforge.shard")
@@ -252,7 +250,7 @@ class Replica(GroupMember):
                         await self._written_by(partial(self._take, last))
                     start += count
                     if last.term != self.led_term and node.is_leader:
-                        await self._begin_serving()
+                        self._begin_serving()
                     unbroken += len(last.data)
                     if unbroken > TURN_BYTES or count > 1:
                         unbroken = 0
@@ -286,7 +284,8 @@ class Replica(GroupMember):
         if index:
             self._proposals.logged(index, Proposed(node.term, proposals))
             return
-        for proposal in proposals:  # not the leader, or handing over: nothing was appended
+        # It does not lead, or hands over. Later commands may rest on these, so they are refused too.
+        for proposal in (*proposals, *self._proposals.take_all()):
             proposal.done(Outcome.REFUSED)
 
     async def _store(self, ready: Ready, append: Message) -> None:
@@ -398,9 +397,7 @@ class Replica(GroupMember):
             return
         since_us = self._now_us()
         opened = await self._blocking.run(lambda: fork(self.files, found, self.engine))
-        span, begins = found.child.span, found.leader == self._with.node
-        clean = begins and not await run_preemptible(mvcc.has_intents, Sparse(self.engine), span.start, span.end)
-        leads = clean and self.led_term == entry.term
+        leads = found.leader == self._with.node and self.led_term == entry.term
         self._apply(entry, found)
         self.descriptor = found.parent
         self._record_due = True
@@ -463,10 +460,9 @@ class Replica(GroupMember):
     def skip(self, entries: Sequence[Entry]) -> None:
         """The engine is another one, which has these entries: tell their proposers what became of them."""
         reached = applied_of(self.engine)
-        self._with.decisions.interrupt()
         self.cache.clear()
         self.gaps.clear()
-        self.kept_from = mvcc.kept_from(self.engine)
+        self._read_horizons()
         for entry in entries:
             proposed = self._proposals.at(entry.index)
             self.state = replace(reached, index=entry.index, term=entry.term)
@@ -494,13 +490,10 @@ class Replica(GroupMember):
             self._end_serving()
         self._changed()
 
-    async def _begin_serving(self) -> None:
+    def _begin_serving(self) -> None:
         """Begin to serve if an entry of the leader's own term is applied, and so everything before it (rule R6)."""
         term = self._node.term
         if self._log.term(self.applied) != term:
-            return
-        await self.recover()
-        if not (self._node.is_leader and self._node.term == term):
             return
         self.led_term = term
         self._call_serving_waiters()

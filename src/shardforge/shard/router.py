@@ -1,6 +1,6 @@
 """Finds the shard of a key or span, by bisection over the sorted starts of the shards.
 
-The map is replaced as a whole when a shard is split; readers hold no part of it across a wait, but ask again.
+The map changes with each split and each new leader, so whoever has waited asks again.
 """
 
 from __future__ import annotations
@@ -40,6 +40,15 @@ class Router(Generic[R]):
         self._shards = ordered
         self._starts = [shard.descriptor.span.start for shard in ordered]
         self._ends = [shard.descriptor.span.end for shard in ordered]
+
+    def splice(self, shards: list[R]) -> None:
+        """Put neighbours, in key order, in the place of those that have the same keys together."""
+        first = bisect_left(self._starts, shards[0].descriptor.span.start)
+        behind = bisect_right(self._ends, shards[-1].descriptor.span.end)
+        self.generation += 1
+        self._shards = [*self._shards[:first], *shards, *self._shards[behind:]]  # callers may be amid the old list
+        self._starts[first:behind] = [shard.descriptor.span.start for shard in shards]
+        self._ends[first:behind] = [shard.descriptor.span.end for shard in shards]
 
     @property
     def shards(self) -> list[R]:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.consensus import Timing
-from shardforge.shard.decisions import Decisions
 from shardforge.shard.peers import Outbox
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.snapshot.transfer import PIECE_BYTES
@@ -79,5 +78,4 @@ class Surroundings(NamedTuple):
     disk: NodeSpace
     cache_memory: CacheMemory
     """The memory that the replicas' caches share."""
-    decisions: Decisions
     turns: Turns

@@ -1,10 +1,11 @@
-"""A client of a simulated cluster: it asks whichever node serves, waits for so long, and says what it does not know."""
+"""A client of a simulated cluster: it asks any node, waits for so long, and says what it does not know."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import Any, Generic, TypeVar, cast
 
@@ -42,15 +43,34 @@ class Answer(Generic[T]):
         return self.outcome == "ok"
 
 
+class _WatchedSession:
+    """A session, with its last statement and the isolation level of its last transaction."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.statement = ""
+        self.read_committed = True
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._session, name)
+
+    async def execute(self, text: str, params: Sequence[Any] = ()) -> Any:
+        """See `Session`."""
+        self.statement = text
+        if text.startswith("BEGIN"):
+            self.read_committed = text == "BEGIN" or text.endswith("READ COMMITTED")
+        return await self._session.execute(text, params)
+
+
 class Client:
     """One of several; it has one request under way at a time."""
 
     _ranks = count(1)
 
-    def __init__(self, world: World, nodes: Sequence[SimNode], number: int, *, anywhere: bool = False) -> None:
-        """`anywhere`: every other time it is connected to a node that does not lead."""
+    def __init__(self, world: World, nodes: Sequence[SimNode], number: int, *, wired: bool) -> None:
+        """`wired`: every other time it speaks PostgreSQL's protocol, and does not use a session directly."""
         self.number = number
-        self._anywhere = anywhere
+        self._wired = wired
         self.random = world.random
         self.answers: dict[str, int] = {}
         """How often it was told what, and "followed": by a follower."""
@@ -64,11 +84,6 @@ class Client:
         """The next place in the order of events."""
         return next(self._ranks)
 
-    def replays(self) -> list[int]:
-        """How many transactions each node has replayed since its start. No real client knows that."""
-        instances = [node.sessions.remote for node in self._nodes]
-        return [0 if one is None else one.telemetry.transactions_replayed_total for one in instances]
-
     async def attempt(
         self,
         work: Callable[[Session], Awaitable[T]],
@@ -77,29 +92,52 @@ class Client:
         seconds: float = TIMEOUT_SECONDS,
     ) -> Answer[T]:
         """Run `work` in a session of its own on a node that serves; `standby`: on one that reads the past only."""
-        answer = await self._attempt(work, standby, seconds)
+        answer = await self._attempt(work if standby else partial(self._watched, work), standby, seconds)
         self.answers[answer.outcome] = self.answers.get(answer.outcome, 0) + 1
         return answer
 
+    async def _watched(self, work: Callable[[Session], Awaitable[T]], session: Session) -> T:
+        """READ COMMITTED may get 40001 only if a process has missed a roll call, or a commit was aborted by force."""
+        watched, excuses = _WatchedSession(session), self._excuses()
+        try:
+            return await work(cast("Session", watched))
+        except DatabaseError as error:
+            if error.sqlstate == "40001" and watched.read_committed and self._excuses() == excuses:
+                self.unexpected.append(f"a needless 40001 for {watched.statement}: {error}")
+            raise
+
+    def _excuses(self) -> int:
+        return sum(node.locks_lost for node in self._nodes)
+
     async def _attempt(self, work: Callable[[Session], Awaitable[T]], standby: bool, seconds: float) -> Answer[T]:
-        if self._anywhere and not standby and self.random.random() < 0.5:
-            answer = await self._connected(work, seconds)
-            self.answers["remote"] = self.answers.get("remote", 0) + answer.ok
-            return answer
+        if self._wired and not standby and self.random.random() < 0.5:
+            return await self._connected(work, seconds)
         node = await self._find(standby, seconds)
         if node is None:
             return Answer("refused")
-        return await self._outcome(node.begin(_in_session(node.session(), work)), seconds)
+        return await self._direct(node, node.standby if standby else node.instance, work, seconds)
+
+    async def _direct(
+        self, node: SimNode, instance: Instance | None, work: Callable[[Session], Awaitable[T]], seconds: float
+    ) -> Answer[T]:
+        async def run() -> T:
+            session = node.session(instance)
+            try:
+                return await work(session)
+            finally:
+                await session.close()
+
+        return await self._outcome(node.sessions.begin(run(), instance), seconds)
 
     async def _connected(self, work: Callable[[Session], Awaitable[T]], seconds: float) -> Answer[T]:
-        """Run `work` over a connection to a node that does not lead; over the last one, if that is still good."""
+        """Run `work` over a connection to any node; over the last one, if that is still good."""
         await asyncio.sleep(self._world.delay())
         kept = self._kept.pop() if self._kept else None
         if kept is None or kept[1].is_closing():
-            others = [node for node in self._nodes if node.running and not node.serves]
-            if not others:
+            running = [node for node in self._nodes if node.running]
+            if not running:
                 return Answer("refused")
-            node = self.random.choice(others)
+            node = self.random.choice(running)
             kept = node, node.connect()
         node, driver = kept
         answer = await self._over(node, driver, work, seconds)
@@ -118,8 +156,7 @@ class Client:
         driver = node.connect()
         answer = await self._over(node, driver, work, seconds)
         driver.close()
-        for counted in (answer.outcome, "remote") if answer.ok else (answer.outcome,):
-            self.answers[counted] = self.answers.get(counted, 0) + 1
+        self.answers[answer.outcome] = self.answers.get(answer.outcome, 0) + 1
         return answer
 
     async def _over(
@@ -156,22 +193,24 @@ class Client:
         *,
         seconds: float = TIMEOUT_SECONDS,
     ) -> Answer[T]:
-        """Run `work` in a session on some node that answers it as a follower; "refused" where the node passes it on."""
+        """Run `work` in a session on some node that answers it as a follower; "refused" where the node cannot."""
         node = self.random.choice(self._nodes)
         await asyncio.sleep(self._world.delay())
-        if self._world.paused(node.id):
+        serving = node.serving
+        if serving is None or self._world.paused(node.id):
+            return Answer("refused")
+        instance = (await self._outcome(node.sessions.begin(serving.following.ready(level), None), seconds)).value
+        if instance is None or node.serving is not serving or instance is not serving.following.instance:
             return Answer("refused")
 
-        async def read() -> T | None:
-            session = await node.follower_session(level)
-            return None if session is None else await _in_session(session, work)
+        async def read(session: Session) -> T:
+            await session.execute(f"SET shardforge.consistency_level = '{level}'")
+            return await work(session)
 
-        answer = await self._outcome(node.begin_reading(read()), seconds)
-        if answer.ok and answer.value is None:
-            return Answer("refused")
+        answer = await self._direct(node, instance, read, seconds)
         if answer.ok:
             self.answers["followed"] = self.answers.get("followed", 0) + 1
-        return Answer(answer.outcome, answer.value)
+        return answer
 
     async def _outcome(self, task: asyncio.Task[T], seconds: float) -> Answer[T]:
         await asyncio.wait({task}, timeout=seconds)
@@ -194,24 +233,15 @@ class Client:
         end = loop.time() + seconds
         while loop.time() < end:
             node = self.random.choice(self._nodes)
-            instance = node.instance
-            if instance is not None and bool(instance.standby) == standby:
+            if node.standby if standby else node.instance:
                 await asyncio.sleep(self._world.delay())
                 with suppress(TimeoutError):
                     async with asyncio.timeout(self.random.uniform(0, CONNECT_SECONDS_MAX)):
                         await self._world.while_paused(node.id)
-                instance = None if self._world.paused(node.id) else node.instance
-                if instance is not None and bool(instance.standby) == standby:
+                if not self._world.paused(node.id) and (node.standby if standby else node.instance):
                     return node
             await asyncio.sleep(self.random.uniform(0, LOOK_SECONDS))
         return None
-
-
-async def _in_session(session: Session, work: Callable[[Session], Awaitable[T]]) -> T:
-    try:
-        return await work(session)
-    finally:
-        await session.close()
 
 
 async def rows_of(session: Session, sql: str, *params: Any) -> list[tuple[Any, ...]]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -27,18 +27,18 @@ from shardforge.shard.descriptor import ShardDescriptor, initial_shards
 from shardforge.shard.files import MemoryFiles, Shelf
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
-from shardforge.sim.cables import Port
+from shardforge.shard.services import ShardServices
 from shardforge.sim.driver import Driver
 from shardforge.sim.network import SimNetwork
 from shardforge.sim.sessions import SimSessions
 from shardforge.sim.world import SimBlocking, SimClock, World
-from shardforge.sql.remote.instance import remote_instance
+from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 from shardforge.storage.damage import DamageError
 from shardforge.telemetry import Telemetry
-from shardforge.txn.closed import ClosedTimestamps
 from shardforge.txn.hosts import replica_options
+from shardforge.txn.store import Store
 
 T = TypeVar("T")
 
@@ -61,6 +61,13 @@ SHARD_BYTES_MAX = 1 << 30
 SHARD_LOAD_MAX = 0
 SETTINGS = Settings(Balance(threshold=0.2, slack_bytes=500), moves_max=2)
 """Nodes may differ by so little that replicas move now and then."""
+STEADY = Settings(SETTINGS.balance, balancing=False)
+"""The controller moves nothing for the sake of balance."""
+
+
+def founding_shards(count: int, nodes: int) -> list[ShardDescriptor]:
+    """The shards of a new cluster, whose replicas are on the first of its voting nodes."""
+    return initial_shards(count, [NodeId(n + 1) for n in range(min(FACTOR, nodes))])
 
 
 def _config(*, asynchronous: bool, streaming: bool, analyzing: bool) -> Config:
@@ -102,11 +109,15 @@ class SimNode:
         observers: int = 0,
         streaming: bool = False,
         analyzing: bool = False,
+        shards: Sequence[ShardDescriptor] = (),
+        settings: Settings = SETTINGS,
+        configure: Callable[[Config], Config] = lambda config: config,
     ) -> None:
         """Node `number` of `nodes`, the last `observers` of which never vote.
 
         `streaming`: every transaction is so large that its writes do not wait for its commit.
         `analyzing`: statistics are renewed in the background.
+        `shards`: the cluster begins with these, each on its voters.
         """
         self.id = NodeId(number)
         self.host: Host | None = None
@@ -117,25 +128,24 @@ class SimNode:
         """The cluster key on the node's disk."""
         self.on_key: Callable[[], None] = lambda: None
         self._world = world
-        self._config = _config(asynchronous=asynchronous, streaming=streaming, analyzing=analyzing)
+        self._config = configure(_config(asynchronous=asynchronous, streaming=streaming, analyzing=analyzing))
+        self._settings = settings
         self._everyone = {NodeId(n): f"node{n}" for n in range(1, nodes + 1)}
         self._observers = {NodeId(n) for n in range(nodes - observers + 1, nodes + 1)}
-        voters = min(FACTOR, nodes - observers)
-        self._files: dict[ShardId, MemoryFiles] = {}
         self._forked: Shelf = {}
         self._held: set[ShardId] = set()
         """The shards that had a replica since the node started."""
-        self._shards: dict[ShardId, ShardDescriptor] = {}
-        if number <= voters:
-            founders = [NodeId(n) for n in range(1, voters + 1)]
-            self._shards = {shard.id: shard for shard in initial_shards(SHARDS, founders)}
-            self._files = {shard: MemoryFiles(shelf=self._forked) for shard in self._shards}
+        shards = shards or founding_shards(SHARDS, nodes - observers)
+        self._shards = {shard.id: shard for shard in shards if self.id in shard.voters}
+        self._files = {shard: MemoryFiles(shelf=self._forked) for shard in self._shards}
         rate = 1 + world.random.uniform(-DRIFT_MAX, DRIFT_MAX)
         offset_us = world.random.randrange(-WALL_JUMP_US_MAX, WALL_JUMP_US_MAX)
         self.clock = SimClock(world, self.id, rate, offset_us)
         self._network: SimNetwork | None = None
         self._peering: NodeAgent | None = None
         self._starts = 0
+        self._locks_lost_before = 0
+        self._dying: set[asyncio.Task[None]] = set()
         self.sessions = self._new_sessions()
 
     async def _keep_key(self, key: ClusterKey) -> None:
@@ -143,11 +153,7 @@ class SimNode:
         self.on_key()
 
     def _new_sessions(self) -> SimSessions:
-        connected = Sessions(self._config, Telemetry(), self.clock)
-        randomness = random.Random(f"node {self.id} at {self._starts}")
-        connected.remote = remote_instance(self._config, self.clock, Telemetry(), randomness)
-        connected.other_leading_node = lambda: None if self.believed == self.id else self.believed
-        return SimSessions(connected)
+        return SimSessions(Sessions(self._config, Telemetry(), self.clock))
 
     # ---- what clients see ------------------------------------------------------------------------
 
@@ -159,52 +165,59 @@ class SimNode:
     @property
     def instance(self) -> Instance | None:
         """The instance that sessions belong to, while this node serves."""
-        return self.sessions.instance
+        return self.sessions.connected.instance
+
+    @property
+    def standby(self) -> Instance | None:
+        """The instance that reads the past, while this node reaches no majority."""
+        return None if self.serving is None else self.serving.following.standby
+
+    @property
+    def services(self) -> ShardServices:
+        """The leaders and the way to all shards, of a node that runs."""
+        assert self.serving is not None, "running"
+        return self.serving.services
+
+    @property
+    def store(self) -> Store:
+        """The store of a node that has joined."""
+        term = None if self.serving is None else self.serving.term
+        assert term is not None, "joined"
+        return term.store
+
+    @property
+    def locks_lost(self) -> int:
+        """How often this node's leaders have taken a silent process's locks, in all its lives."""
+        return self._locks_lost_before + (self.services.leaders.locks_lost if self.running else 0)
 
     @property
     def controller(self) -> ClusterController | None:
-        """The cluster's controller, while this node serves."""
+        """The cluster's controller, while this node leads the meta shard."""
         return None if self.serving is None else self.serving.controller
 
     @property
     def serves(self) -> bool:
         """Whether it takes writes."""
-        instance = self.instance
-        return instance is not None and not instance.standby
+        return self.sessions.connected.serves
 
     @property
     def believed(self) -> NodeId | None:
-        """The leading node as far as this node knows, to which it forwards clients."""
+        """The controller, as far as this node knows."""
         return None if self._peering is None else self._peering.leading_node()
 
-    def session(self) -> Session:
+    def session(self, instance: Instance | None = None) -> Session:
         """A new session of the superuser, on a node that has an instance."""
-        instance = self.instance
+        instance = instance or self.instance
         assert instance is not None, "only a node with an instance has sessions"
         return Session(instance, user="shardforge", database="shardforge")
 
     def connect(self) -> Driver:
         """A new connection of a client, to a node that runs."""
-        return Driver(self._world.ports[self.id].accept(None, None), self._world.random)
+        return Driver(self.sessions.accept(), self._world.random)
 
     def begin(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a client's work on this node; it is cancelled when the node ceases to serve, or to live."""
-        return self.sessions.begin(work)
-
-    def begin_reading(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run the work of a client that the node answers as a follower. It may outlive a leader term."""
-        return self.sessions.begin_reading(work)
-
-    async def follower_session(self, level: str) -> Session | None:
-        """A new session that reads at closed timestamps; None where the node passes it on."""
-        if self.serving is None or self.serves:
-            return None
-        instance = await self.serving.following.ready(level)
-        if instance is None:
-            return None
-        session = Session(instance, user="shardforge", database="shardforge")
-        await session.execute(f"SET shardforge.consistency_level = '{level}'")
-        return session
+        return self.sessions.begin(work, self.instance)
 
     # ---- life ------------------------------------------------------------------------------------
 
@@ -213,8 +226,6 @@ class SimNode:
         world = self._world
         self._starts += 1
         self.sessions = self._new_sessions()
-        connected = self.sessions.connected
-        Port(world, self.id, connected)
         self._network = network = SimNetwork(world, self.id)
         for node, address in self._everyone.items():
             network.set_address(node, address)
@@ -240,33 +251,26 @@ class SimNode:
         self._held = set(self._shards)
         host.listen_to_splits(lambda _, child: self._held.add(child.id))
         self.host = host
-        self._peering = NodeAgent(
-            host,
-            None,
-            network,
-            blocking,
-            self.clock,
-            lambda: self._everyone[self.id],
-            lambda: self.serves,
-            ClosedTimestamps(),
+        retention_us = round(self._config.storage.gc_retention_sec * 1e6)
+        services = ShardServices(
+            host, network, self._everyone.keys, self.clock, blocking, retention_us, read_remote_filter
         )
+        self._peering = NodeAgent(services, None, network, blocking, self.clock, lambda: self._everyone[self.id])
         self.serving = TermRunner(
             self._config,
-            host,
+            services,
             self._peering,
             self.sessions,
             self.clock,
             blocking,
             Telemetry(),
             random.Random(world.random.getrandbits(64)),
-            SETTINGS,
+            self._settings,
             Founders(self._everyone, self._observers),
             Keyring(self.key, self._peering.calls, self._keep_key, lambda: f"node {self.id} at {self._starts}"),
             self.clock.wall_us(),
         )
-        connected.replicas, connected.outcomes = self.serving.replica_reads, self.serving.commit_outcomes
-        host.listen(lambda _replica: connected.look_again())
-        self._peering.on_book = connected.look_again
+        self.sessions.connected.following = self.serving.following
         host.start()
         self.serving.start()
 
@@ -296,12 +300,14 @@ class SimNode:
         assert serving is not None, "running"
         assert self._network is not None, "running"
         self._network.close()
+        self._world.resume(self.id)  # a process that stands still can be killed
+        sessions = self.sessions.kill()
         host.kill()
+        self._locks_lost_before = self.locks_lost
         self.host = self.serving = None
-        self.sessions.connected.instance = None
-        await self._world.ports[self.id].close()
-        await self.sessions.end()
-        await serving.stop()
+        dying = asyncio.create_task(_clear_up(serving, sessions))
+        self._dying.add(dying)
+        dying.add_done_callback(self._dying.discard)
         for shard, (made, forked) in self._forked.items():  # also one that had no replica yet
             if shard not in self._shards:
                 self._shards[shard], self._files[shard] = made, forked
@@ -311,3 +317,22 @@ class SimNode:
             files = self._files[shard]
             kept = self._world.random.randint(0, files.engine.unflushed_count)
             self._files[shard] = MemoryFiles(files.engine.crash(kept), files.log.crash(), self._forked)
+        await asyncio.sleep(0)
+
+    async def cleared_up(self) -> None:
+        """Return when the tasks of its crashed runs have ended. These reach neither disk nor network, and time out."""
+        if self._dying:
+            await asyncio.wait(self._dying)
+
+
+async def _clear_up(serving: TermRunner, sessions: asyncio.Future[Any]) -> None:
+    await asyncio.gather(serving.stop(), sessions)
+
+
+async def end_all(nodes: Sequence[SimNode]) -> None:
+    """Crash the nodes that run, and wait until nothing of them is left."""
+    for node in nodes:
+        if node.running:
+            await node.crash()
+    for node in nodes:
+        await node.cleared_up()

@@ -27,6 +27,7 @@ AT_A_BUCKET = 0.7
 """How often a shard is split between buckets, which may be empty, and not where it balances."""
 PAUSE_SECONDS = (0.2, 2.0)
 FAULT_SECONDS = (0.1, 2.5)
+EXILE_SECONDS = 3.0
 JUMP_US_MAX = 100_000_000
 DISK_BYTES = 1 << 30
 IN_THE_LOG = 0.5
@@ -50,9 +51,9 @@ class Faults:
         self.moves = 0
         """Replicas and leaderships that were sent to other nodes."""
         self.splits = 0
-        """Shards that were split, as far as the leading node could tell."""
+        """Shards that were split, as far as the controller could tell."""
         self.merges = 0
-        """Shards that became a part of others, as far as the leading node could tell."""
+        """Shards that became a part of others, as far as the controller could tell."""
         self.mistakes: list[str] = []
         """The unexpected consequences of faults."""
         self.damages = 0
@@ -82,7 +83,7 @@ class Faults:
         self._world.broken.clear()
         self._world.weather = Weather()
         for node in self._nodes:
-            self._resume(node)
+            self._world.resume(node.id)
             self._up(node)
 
     async def crash(self, node: SimNode, seconds: float) -> None:
@@ -105,7 +106,6 @@ class Faults:
             await asyncio.sleep(self._world.random.uniform(0, 0.3))
 
     async def _down(self, node: SimNode) -> None:
-        self._resume(node)  # a process that stands still can be killed, and is not missed
         if node.running:
             await node.crash()
 
@@ -129,9 +129,15 @@ class Faults:
         self._world.cut.clear()
 
     async def weather(self, _node: SimNode, seconds: float) -> None:
-        """Loss, duplicates, delay and overtaking."""
-        choice = self._world.random
-        self._world.weather = Weather(choice.uniform(0, 0.3), choice.uniform(0, 0.3), choice.uniform(0.0005, 0.02), 0.1)
+        """Messages are lost, doubled, delayed and overtaken, and calls come late."""
+        between = self._world.random.uniform
+        self._world.weather = Weather(between(0, 0.3), between(0, 0.3), between(0.0005, 0.02), 0.1, between(0, 0.1))
+        await asyncio.sleep(seconds)
+        self._world.weather = Weather()
+
+    async def late(self, _node: SimNode, seconds: float) -> None:
+        """Many calls arrive after their repetitions, while Raft is not disturbed."""
+        self._world.weather = Weather(late=self._world.random.uniform(0.05, 0.4))
         await asyncio.sleep(seconds)
         self._world.weather = Weather()
 
@@ -192,7 +198,11 @@ class Faults:
         """A node stands still."""
         self._world.pause(node.id)
         await asyncio.sleep(seconds)
-        self._resume(node)
+        self._world.resume(node.id)
+
+    async def exile(self, node: SimNode, seconds: float) -> None:
+        """A node lives, but is silent for so long that it may be declared dead."""
+        await self._world.random.choice((self.pause, self.partition_off))(node, EXILE_SECONDS + seconds)
 
     async def split(self, _node: SimNode, _seconds: float) -> None:
         """A shard is split: no fault, but everything has to go on in the midst of others."""
@@ -272,7 +282,7 @@ class Faults:
         await _until(lambda: _receives(node) and _received_bytes(node) > before, TRANSFER_SECONDS_MAX)
         if _receives(node):
             self.interruptions += 1
-            senders = [other for other in others if other.serves]
+            senders = [other for other in others if other.host and any(r.led_term for r in other.host.replicas)]
             befalls = self._world.random.choice((self.crash, self.pause, self.partition_off))
             await befalls(self._world.random.choice([node, *senders]), seconds)
 
@@ -288,12 +298,6 @@ class Faults:
         self._world.cut |= cuts
         return cuts
 
-    def _resume(self, node: SimNode) -> None:
-        self._world.resume(node.id)
-        network = self._world.networks.get(node.id)
-        if network is not None:
-            network.wake()
-
 
 KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "crash": Faults.crash,
@@ -302,12 +306,14 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "partition": Faults.partition,
     "one-way": Faults.one_way,
     "weather": Faults.weather,
+    "late": Faults.late,
     "slow-disk": Faults.slow_disk,
     "broken-disk": Faults.broken_disk,
     "full-disk": Faults.full_disk,
     "damage": Faults.damage,
     "clock": Faults.clock,
     "pause": Faults.pause,
+    "exile": Faults.exile,
     "split": Faults.split,
     "merge": Faults.merge,
     "move": Faults.move,

@@ -1,4 +1,4 @@
-"""`ports.Network` between simulated nodes: frames are lost, doubled, delayed and overtaken, calls go unanswered."""
+"""`ports.Network` between simulated nodes: frames are lost, doubled, delayed and overtaken, calls are lost or late."""
 
 from __future__ import annotations
 
@@ -6,13 +6,66 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler, refused
+from shardforge.shard.leader import messages
 from shardforge.sim.world import World
 
+RAFT = "raft"
+"""Frames count as messages of this method."""
+SILENCE_SECONDS = 5.0
+"""TCP gives up a connection across a cut after so long."""
+BREAK_SECONDS_MAX = 1.0
+"""Bad weather loses a call by breaking its connection, which the caller notices within so long."""
+LATE_SECONDS_MAX = (0.02, 0.2, 5.0)
+
 log = logging.getLogger("shardforge.sim")
+
+
+class Parcel(NamedTuple):
+    """A frame, a call or an answer on its way. An answer has the first four fields of its call."""
+
+    sender: NodeId
+    to: NodeId
+    method: str
+    body: bytes
+    is_answer: bool
+    deliver: Callable[[], None]
+    time_out: Callable[[], None]
+    """Tells the caller that no answer has come."""
+
+    @property
+    def call(self) -> messages.Call | None:
+        """The call to a shard's leader, if it is one."""
+        return messages.decode(self.body, of_calls=True)[-1] if self.method == messages.METHOD else None
+
+
+class _Call(NamedTuple):
+    asker: SimNetwork
+    to: NodeId
+    method: str
+    body: bytes
+    answer: asyncio.Future[bytes]
+
+    def settle(self, outcome: bytes | BaseException) -> None:
+        """Give the caller the outcome, unless it has given up."""
+        if self.answer.done():
+            return
+        if isinstance(outcome, bytes):
+            self.answer.set_result(outcome)
+        else:
+            self.answer.set_exception(outcome)
+
+    def time_out(self) -> None:
+        """Tell the caller that no answer has come."""
+        self.asker._when_awake(partial(self.settle, NetworkError(f"node {self.to} does not answer", "08006")))
+
+    def parcel(self, deliver: Callable[[], None], *, is_answer: bool) -> Parcel:
+        """The call, or its answer, as a scene sees it."""
+        return Parcel(self.asker._node, self.to, self.method, self.body, is_answer, deliver, self.time_out)
 
 
 class SimNetwork:
@@ -25,7 +78,7 @@ class SimNetwork:
         self._take: Callable[[NodeId, bytes], None] = lambda _sender, _frame: None
         self._lose: Callable[[NodeId], None] = lambda _node: None
         self._handlers: dict[str, CallHandler] = {}
-        self._answering: dict[int, tuple[asyncio.Future[bytes], SimNetwork, Settle]] = {}
+        self._answering: dict[int, tuple[asyncio.Future[bytes], _Call]] = {}
         """Answers to others that have yet to come, in the order of their calls."""
         self._calls = 0
         self._waiting: list[Callable[[], None]] = []
@@ -39,10 +92,9 @@ class SimNetwork:
             for other in self._world.networks.values():
                 asyncio.get_running_loop().call_later(self._world.delay(), other._broken, self._node)
         answering, self._answering = self._answering, {}
-        for answer, asker, told in answering.values():
+        for answer, call in answering.values():
             answer.cancel()
-            lost = NetworkError(f"the connection to node {self._node} was lost", "08006")
-            asyncio.get_running_loop().call_later(self._world.delay(), self._hand_over, asker, partial(told, lost))
+            self._miss(call, self._node, call.asker._node)
 
     @property
     def _closed(self) -> bool:
@@ -59,10 +111,6 @@ class SimNetwork:
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Set the handler for frames."""
         self._take = handler
-
-    def has_older_nodes(self) -> bool:
-        """All nodes are of one version."""
-        return False
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Set the handler for a broken connection from a node."""
@@ -87,8 +135,12 @@ class SimNetwork:
         if world.weather.duplicates and world.random.random() < world.weather.duplicates:
             copies = 2
         for _ in range(copies):
-            loop = asyncio.get_running_loop()
-            loop.call_later(world.delay(), self._deliver, node, frame)
+            self._post(Parcel(self._node, node, RAFT, frame, False, partial(self._deliver, node, frame), lambda: None))
+
+    def _post(self, parcel: Parcel, late_seconds: float = 0.0) -> None:
+        world = self._world
+        if not world.intercept(parcel):
+            asyncio.get_running_loop().call_later(late_seconds + world.delay(), parcel.deliver)
 
     def _deliver(self, node: NodeId, frame: bytes) -> None:
         to = self._reached(node)
@@ -125,71 +177,66 @@ class SimNetwork:
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
         """Ask another node; what it answers, or a DatabaseError."""
-        if node not in self._known:
+        if self._closed or node not in self._known:
             return refused(NetworkError(f"the address of node {node} is not known", "08006"))
-        loop = asyncio.get_running_loop()
-        answer: asyncio.Future[bytes] = loop.create_future()
-        late = loop.call_later(seconds, settle, answer, NetworkError(f"node {node} does not answer", "08006"))
-        answer.add_done_callback(lambda _: late.cancel())
-        loop.call_later(self._world.delay(), self._ask, node, method, body, answer)
-        return answer
+        loop, world = asyncio.get_running_loop(), self._world
+        call, late_seconds = _Call(self, node, method, body, loop.create_future()), 0.0
+        if world.weather.late and world.random.random() < world.weather.late:
+            seconds, late_seconds = world.delay(), world.random.uniform(0, world.random.choice(LATE_SECONDS_MAX))
+        timer = loop.call_later(seconds, call.time_out)
+        call.answer.add_done_callback(lambda _: timer.cancel())
+        self._post(call.parcel(partial(self._ask, call, world.networks.get(node)), is_answer=False), late_seconds)
+        return call.answer
 
-    def _ask(self, node: NodeId, method: str, body: bytes, answer: asyncio.Future[bytes]) -> None:
-        to = None if self._closed else self._reached(node)
-        if to is not None:
-            to._when_awake(partial(to._answer, self, method, body, partial(settle, answer)))
+    def _ask(self, call: _Call, to: SimNetwork | None) -> None:
+        """A call may outlive its caller, but its connection ends with the process that was called."""
+        if to is not None and self._reached(call.to) is to:
+            to._when_awake(partial(to._answer, call))
+        else:
+            self._miss(call, self._node, call.to)
 
-    def _answer(self, asker: SimNetwork, method: str, body: bytes, told: Settle) -> None:
-        tell = partial(self._tell, asker, told)
-        handler = self._handlers.get(method)
+    def _miss(self, call: _Call, sender: NodeId, to: NodeId) -> None:
+        """A call or its answer is lost, and the caller learns of it as soon as TCP would."""
+        world = self._world
+        if (sender, to) in world.cut:
+            seconds = SILENCE_SECONDS
+        else:
+            seconds = world.random.uniform(0, BREAK_SECONDS_MAX) if world.weather.loss else world.delay()
+        asyncio.get_running_loop().call_later(seconds, call.time_out)
+
+    def _answer(self, call: _Call) -> None:
+        handler = self._handlers.get(call.method)
         if handler is None:
-            tell(NetworkError(f'node {self._node} does not answer "{method}"', "08P01"))
+            self._tell(call, NetworkError(f'node {self._node} does not answer "{call.method}"', "08P01"))
             return
         try:
-            answer = handler(asker._node, body)
+            answer = handler(call.asker._node, call.body)
         except Exception as error:  # noqa: BLE001  # whatever it is, the caller is told
-            tell(error)
+            self._tell(call, error)
             return
         if isinstance(answer, bytes):
-            tell(answer)
+            self._tell(call, answer)
             return
         self._calls = number = self._calls + 1
         coming = asyncio.ensure_future(answer)
-        self._answering[number] = coming, asker, told
-        coming.add_done_callback(partial(self._answered, number, tell))
+        self._answering[number] = coming, call
+        coming.add_done_callback(partial(self._answered, number, call))
 
-    def _answered(self, number: int, tell: Settle, answer: asyncio.Future[bytes]) -> None:
-        if self._answering.pop(number, None) is None:
-            return  # this node is gone
-        if answer.cancelled():
-            tell(NetworkError("the call was given up there", "08006"))
-        else:
-            tell(answer.exception() or answer.result())
+    def _answered(self, number: int, call: _Call, answer: asyncio.Future[bytes]) -> None:
+        given_up = NetworkError("the call was given up there", "08006")
+        outcome = given_up if answer.cancelled() else answer.exception() or answer.result()
+        if self._answering.pop(number, None) is not None:
+            self._tell(call, outcome)
 
-    def _tell(self, asker: SimNetwork, told: Settle, outcome: bytes | BaseException) -> None:
+    def _tell(self, call: _Call, outcome: bytes | BaseException) -> None:
         if isinstance(outcome, BaseException) and not isinstance(outcome, DatabaseError):
-            log.error("answering a call of node %d ended on an internal error", asker._node, exc_info=outcome)
+            log.error('answering "%s" ended on an internal error', call.method, exc_info=outcome)
             outcome = DatabaseError("internal error", "XX000")
-        asyncio.get_running_loop().call_later(self._world.delay(), self._say, asker, partial(told, outcome))
+        self._post(call.parcel(partial(self._hand_over, call, outcome), is_answer=True))
 
-    def _say(self, asker: SimNetwork, told: Callable[[], None]) -> None:
-        if not self._closed:
-            self._hand_over(asker, told)
-
-    def _hand_over(self, asker: SimNetwork, told: Callable[[], None]) -> None:
-        if self._reached(asker._node) is asker:
-            asker._when_awake(told)
-
-
-Settle = Callable[["bytes | BaseException"], None]
-"""Gives a caller what became of its call."""
-
-
-def settle(answer: asyncio.Future[bytes], outcome: bytes | BaseException) -> None:
-    """Give a caller what became of its call, unless it has given up."""
-    if answer.done():
-        return
-    if isinstance(outcome, bytes):
-        answer.set_result(outcome)
-    else:
-        answer.set_exception(outcome)
+    def _hand_over(self, call: _Call, outcome: bytes | BaseException) -> None:
+        asker = call.asker
+        if not self._closed and self._reached(asker._node) is asker:
+            asker._when_awake(partial(call.settle, outcome))
+        else:
+            self._miss(call, self._node, asker._node)

@@ -20,12 +20,13 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD, ShardId
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler, counted_clock
+from shardforge.shard.command import WINDOW_RECORD
 from shardforge.shard.replica import Replica
 from shardforge.sim.clients import Client
-from shardforge.sim.cluster import FACTOR, SimNode
+from shardforge.sim.cluster import FACTOR, SimNode, end_all
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.loop import SimLoop
-from shardforge.sim.workloads.basic import AT_THE_LEADER, WORKLOADS, Workload
+from shardforge.sim.workloads.basic import UNWIRED, WORKLOADS, Workload
 from shardforge.sim.world import World
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
@@ -79,18 +80,16 @@ def simulate(
     observers: int = 0,
     streaming: bool = False,
     analyzing: bool = False,
-    anywhere: bool = False,
 ) -> Report:
     """Run one simulation, also with asynchronous replication: the same arguments, the same report, in any process.
 
     Of the nodes the last `observers` never vote. `streaming`: writes are intents long before their commit.
     `analyzing`: statistics are renewed in the background.
-    `anywhere`: clients are connected to all nodes, where the workload lets them.
     """
     report = Report(seed, workload, nodes)
 
     async def run() -> None:
-        await _Simulation(report, faults, asynchronous, observers, streaming, analyzing, anywhere).run(minutes * 60)
+        await _Simulation(report, faults, asynchronous, observers, streaming, analyzing).run(minutes * 60)
 
     report.violations += play(seed, run)
     return report
@@ -168,7 +167,6 @@ class _Simulation:
         observers: int,
         streaming: bool,
         analyzing: bool,
-        anywhere: bool,
     ) -> None:
         self._report = report
         self._observers = observers
@@ -189,8 +187,8 @@ class _Simulation:
             node.on_key = self._check_keys
         self._faults = Faults(world, self._nodes, faults)
         self._workload: Workload = WORKLOADS[report.workload]()
-        anywhere = anywhere and report.workload not in AT_THE_LEADER
-        self._clients = [Client(world, self._nodes, number, anywhere=anywhere) for number in range(CLIENTS)]
+        wired = report.workload not in UNWIRED
+        self._clients = [Client(world, self._nodes, number, wired=wired) for number in range(CLIENTS)]
         self._over = asyncio.Event()
 
     async def run(self, seconds: float) -> None:
@@ -205,7 +203,7 @@ class _Simulation:
             await asyncio.gather(*users)
             if healed and await self._insist("judge"):
                 await self._compare()
-        await self._in_time("the simulation", self._stop())
+        await self._in_time("the simulation", end_all(self._nodes))
         for client in self._clients:
             report.violations += client.unexpected
         report.seconds = asyncio.get_running_loop().time()
@@ -224,11 +222,6 @@ class _Simulation:
         keys = [node.key for node in self._nodes]
         if any(key.required for key in keys) and len({key.secret for key in keys}) > 1:
             self._report.violations.append("a node requires the cluster key while a member lacks it")
-
-    async def _stop(self) -> None:
-        for node in self._nodes:
-            if node.running:
-                await node.crash()
 
     async def _in_time(self, what: str, work: Awaitable[None], seconds: float = 0.0) -> bool:
         """Whether it ended not much later than it was to."""
@@ -262,7 +255,7 @@ class _Simulation:
         self._report.violations += await self._workload.judge(session)
 
     async def _compare(self) -> None:
-        """Replicas of a shard must come to hold the same, and be as many as they should be; no intent is left."""
+        """Replicas of a shard must come to hold the same, and be as many as they should be; nothing is left over."""
         loop = asyncio.get_running_loop()
         end = loop.time() + HEAL_SECONDS
         wrong = self._differences()
@@ -278,10 +271,12 @@ class _Simulation:
             for replica in node.host.replicas:
                 replicas.setdefault(replica.id, []).append(replica)
         wrong = [
-            f"node {node.id} takes node {node.believed} for the one that serves"
+            f"node {node.id} takes node {node.believed} for the controller"
             for node in self._nodes
-            if node.believed is None or not self._nodes[node.believed - 1].serves
+            if node.believed is None or self._nodes[node.believed - 1].controller is None
         ]
+        wrong += [f"node {node.id} does not serve" for node in self._nodes if not node.serves]
+        wrong += leftovers(self._nodes)
         keys = {node.key for node in self._nodes}
         if len(keys) > 1 or not keys.pop().required:
             wrong.append("not all nodes require the same cluster key")
@@ -299,9 +294,23 @@ class _Simulation:
                 wrong.append(f"shard {shard}: replicas differ at {applied[0]}")
             elif any(replica.damage for replica in copies):
                 wrong.append(f"shard {shard}: a replica stays damaged")
-            elif left := sum(1 for _ in mvcc.intents(copies[0].engine, b"", b"\xff")):
-                wrong.append(f"shard {shard}: {left} intents are nobody's")
         return wrong
+
+
+def leftovers(nodes: Sequence[SimNode]) -> list[str]:
+    """The locks, marks, intents and records that leaders have. Without clients, all of them must go in a while."""
+    found = []
+    for leader in [leader for node in nodes if node.running for leader in node.services.leaders.led.values()]:
+        start, end = leader.descriptor.span.bounds
+        counts = {"holders": len(leader.holders), "locks": len(leader.locks), "marks": len(leader.pending.commits)}
+        counts["marked keys"] = len(leader.pending.by_key)
+        try:
+            counts["intents"] = sum(1 for _ in mvcc.intents(leader.engine, start, end))
+            counts["records"] = sum(one.txn_id != WINDOW_RECORD for one in mvcc.records(leader.engine, start, end))
+        except DamageError:
+            counts["damaged files"] = 1
+        found += [f"shard {leader.replica.id}: {count} {what} are left" for what, count in counts.items() if count]
+    return found
 
 
 def _checksum(replica: Replica) -> int | str:

@@ -1,4 +1,4 @@
-"""The sessions of a simulated node: those of real connections (`cables`), and those that workloads use directly.
+"""The sessions of a simulated node: those of real connections, and those that workloads use directly.
 
 One of the latter that ends is cancelled, whatever it was doing: its client is told nothing.
 """
@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from shardforge.errors import TransactionError
 from shardforge.scheduler.yielding import preemptible
+from shardforge.server.pgwire.connection import Connection
 from shardforge.server.sessions import Sessions
 from shardforge.sql.session.instance import Instance
 
@@ -22,58 +23,50 @@ class SimSessions:
 
     def __init__(self, connected: Sessions) -> None:
         self.connected = connected
-        self.remote = connected.remote
-        """The instance for sessions whose leading node is another node."""
-        self._clients: set[asyncio.Task[Any]] = set()
-        self._readers: set[asyncio.Task[Any]] = set()
+        self._tasks: dict[asyncio.Task[Any], Instance | None] = {}
+        self._open: set[Connection] = set()
+        self._accepted: list[Connection] = []
+        """The connections in an order that is the same in every run."""
 
-    @property
-    def instance(self) -> Instance | None:
-        """The instance that the sessions of the leader term belong to, while there is one."""
-        return self.connected.instance
+    def accept(self) -> Connection:
+        """A connection for a new client."""
+        made = Connection(self.connected, self._open)
+        self._accepted = [*(one for one in self._accepted if one in self._open), made]
+        return made
 
-    def begin(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Work that ends with the leader term."""
-        return _among(self._clients, work)
-
-    def begin_reading(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Work that need not end with it: a follower's."""
-        return _among(self._readers, work)
+    def begin(self, work: Coroutine[Any, Any, T], instance: Instance | None) -> asyncio.Task[T]:
+        """Run work that ends with the sessions of an instance, or else with the node."""
+        task = asyncio.create_task(preemptible(work))
+        self._tasks[task] = instance
+        task.add_done_callback(self._tasks.pop)
+        return task
 
     def serve(self, instance: Instance) -> None:
-        """Let sessions of a leader term begin."""
+        """Let the sessions of a term begin."""
         self.connected.serve(instance)
 
-    async def end_term(self, reason: TransactionError, patience: float = 0.0) -> None:
-        """End the sessions of the leader term."""
-        await self.connected.end_term(reason, patience)
-        await _cancelled(self._clients)
+    async def end_term(self, reason: TransactionError) -> None:
+        """End the sessions of the term."""
+        instance, self.connected.instance = self.connected.instance, None
+        if instance is not None:
+            await self.end_sessions(instance, reason)
 
-    async def end_sessions(self, _instance: Instance, _reason: TransactionError) -> None:
-        """End the readers of the past."""
-        await _cancelled(self._readers)
+    async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:
+        """End the sessions of an instance."""
+        ended = _cancelled([task for task, its in self._tasks.items() if its is instance])
+        await self.connected.end_sessions(instance, reason)
+        await ended
 
-    async def claims_made(self, term: int) -> None:
-        """Return when no client has anything to claim in a leader term."""
-        await self.connected.claims_made(term)
-
-    async def end(self) -> None:
-        """End all: the node is gone."""
-        await _cancelled(self._clients)
-        await _cancelled(self._readers)
-
-
-def _among(tasks: set[asyncio.Task[Any]], work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-    """A task that is in the set for as long as it runs."""
-    task = asyncio.create_task(preemptible(work))
-    tasks.add(task)
-    task.add_done_callback(tasks.discard)
-    return task
+    def kill(self) -> asyncio.Future[Any]:
+        """The node is gone, and no client hears anything more. The result is done when all have cleared up."""
+        self.connected.instance = None
+        connections = [one for one in self._accepted if one in self._open]
+        for connection in connections:
+            connection.abort()
+        return asyncio.gather(_cancelled(list(self._tasks)), *(one.wait_closed() for one in connections))
 
 
-async def _cancelled(tasks: set[asyncio.Task[Any]]) -> None:
-    """Cancel tasks, and wait for their ends."""
-    ended = sorted(tasks, key=hash)
-    for task in ended:
+def _cancelled(tasks: list[asyncio.Task[Any]]) -> asyncio.Future[Any]:
+    for task in tasks:
         task.cancel()
-    await asyncio.gather(*ended, return_exceptions=True)
+    return asyncio.gather(*tasks, return_exceptions=True)

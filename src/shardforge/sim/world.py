@@ -19,8 +19,7 @@ from shardforge.ids import NodeId
 from shardforge.storage.files import sync_data
 
 if TYPE_CHECKING:
-    from shardforge.sim.cables import Port
-    from shardforge.sim.network import SimNetwork
+    from shardforge.sim.network import Parcel, SimNetwork
 
 T = TypeVar("T")
 
@@ -38,6 +37,8 @@ class Weather:
     delay_seconds: float = 0.001
     spike: float = 0.0
     """The share of frames that take up to a hundred times as long, and so are overtaken."""
+    late: float = 0.0
+    """The share of calls that arrive after their callers have given up."""
     disk_seconds: float = 0.0005
 
 
@@ -48,7 +49,8 @@ class World:
         self.random = random.Random(seed)
         self.weather = Weather()
         self.networks: dict[NodeId, SimNetwork] = {}
-        self.ports: dict[NodeId, Port] = {}
+        self.intercept: Callable[[Parcel], bool] = lambda _parcel: False
+        """Sees every message. True takes it out of the network, for a scripted scene to deliver."""
         self.cut: set[tuple[NodeId, NodeId]] = set()
         """(from, to): what is lost on its way."""
         self.slow: set[NodeId] = set()
@@ -89,6 +91,8 @@ class World:
         event = self._paused.pop(node, None)
         if event is not None:
             event.set()
+            if node in self.networks:
+                self.networks[node].wake()
 
     def paused(self, node: NodeId) -> bool:
         """Whether the node stands still."""
@@ -116,6 +120,10 @@ class SimClock:
     def wall_us(self) -> int:
         """This node's wall clock."""
         return WALL_START_US + self.monotonic_ns() // 1000 + self.wall_offset_us
+
+    def busy_ns(self) -> tuple[int, int]:
+        """Work takes no virtual time."""
+        return 0, 0
 
     async def sleep(self, seconds: float) -> None:
         """Wait, by this clock."""

@@ -49,6 +49,10 @@ class Amount(NamedTuple):
     versions: int
     bytes: int
 
+    def plus(self, other: Amount) -> Amount:
+        """Both together."""
+        return Amount(self.rows + other.rows, self.versions + other.versions, self.bytes + other.bytes)
+
 
 class _Stretch(NamedTuple):
     """Neighbouring pairs, and for how many such stretches they stand."""
@@ -67,12 +71,12 @@ class _Sample(NamedTuple):
     weight: float
 
 
-def amount_of(parts: Sequence[Part], *, rough: bool = False) -> Amount:
+def amount_of(parts: Sequence[Part], *, rough: bool = False, parts_in_all: int = 1) -> Amount:
     """About how much some spans hold together. The errors of many spans cancel out, so each gets a smaller sample.
 
-    `rough`: from the smallest sample, which takes a few milliseconds.
+    `rough`: from the smallest sample, which takes a few milliseconds. `parts_in_all`: the caller adds up so many.
     """
-    width = _WIDTH_MIN if rough else round(_WIDTH / math.sqrt(len(parts) or 1))
+    width = _WIDTH_MIN if rough else round(_WIDTH / math.sqrt(max(len(parts), parts_in_all)))
     samples = [sample for part in parts for sample in _samples(*part, width)]
     return Amount(*(round(sum(one.amount[kind] * one.weight for one in samples)) for kind in range(3)))
 

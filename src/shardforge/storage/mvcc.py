@@ -9,6 +9,7 @@
     a                             the applied index (and whatever else the replica stores there)
     k                             the timestamp from which on readers find all that they need
     d                             the shard's span and epoch, once they are not those that it was made with
+    l                             the ledger: missed roll calls, what was collected, the roster of processes
     m                             the membership of the shard's group
 
 The suffix is the complement of `timestamp << 1 | is_tombstone`, so that a row's bytes need no flag of
@@ -35,6 +36,7 @@ from shardforge.storage.engine import Outline, Pair, Reader, Write
 APPLIED_KEY: Final = b"a"
 _DESCRIPTION_KEY: Final = b"d"
 _KEPT_KEY: Final = b"k"
+LEDGER_KEY: Final = b"l"
 _MEMBERSHIP_KEY: Final = b"m"
 KEPT_SPAN: Final = (_KEPT_KEY, _KEPT_KEY + b"\x00")
 """The engine's span that holds the timestamp from which on readers find all that they need."""
@@ -354,11 +356,6 @@ def intents(reader: Reader, start: bytes, end: bytes, *, reverse: bool = False) 
     """The intents on keys of the span, in key order, or against it."""
     for engine_key, data in reader.scan(b"i" + start, b"i" + end, reverse=reverse):
         yield Intent(engine_key[1:], data)
-
-
-def has_intents(reader: Reader, start: bytes, end: bytes) -> bool:
-    """Whether a key of the span has an intent."""
-    return next(intents(reader, start, end), None) is not None
 
 
 def is_passing(engine_key: bytes) -> bool:

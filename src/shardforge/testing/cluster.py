@@ -80,14 +80,14 @@ class Cluster:
 
     @property
     def serving(self) -> int:
-        """The id of the leading node, awaited: never one that a partition cut off. Raises TimeoutError."""
+        """The id of the controller, awaited: never one that a partition cut off. Raises TimeoutError."""
         return self._do(self._serving())
 
     async def _serving(self) -> int:
         async with asyncio.timeout(READY_SECONDS):
             while True:
                 for number, node in self._running.items():
-                    if node.instance is not None and not node.instance.standby and _holds_lease(node):
+                    if node.sessions.serves and _holds_lease(node):
                         return number
                 await asyncio.sleep(POLL_SECONDS)
 
@@ -134,7 +134,7 @@ class Cluster:
         return lambda *arguments: CuttableNetwork(self._cuts, *arguments)
 
     def stop(self, node: int) -> None:
-        """Stop a node as SIGTERM does: it hands its leadership over."""
+        """Stop a node as SIGTERM does: it hands its leaderships over."""
         self._do(self._running.pop(node).stop())
 
     def kill(self, node: int) -> None:
@@ -180,9 +180,8 @@ def cluster(nodes: int = 3, config: Config | None = None) -> Iterator[Cluster]:
 
 
 def _holds_lease(node: Node) -> bool:
-    """Whether no other node can serve: one that was cut off takes a moment longer to find that out."""
-    now_us = node.clock.monotonic_ns() // 1000
-    return node.host is not None and now_us < node.host.lease_until_us(now_us)
+    """Whether no other node can be the controller: one that was cut off takes a moment longer to find that out."""
+    return node.services is not None and bool(node.services.authority.leased_term())
 
 
 def _crashed(files: MemoryFiles, shelf: Shelf) -> MemoryFiles:
@@ -191,6 +190,7 @@ def _crashed(files: MemoryFiles, shelf: Shelf) -> MemoryFiles:
 
 async def _all(made: Cluster, nodes: int) -> None:
     await asyncio.gather(*(made._start(number) for number in range(1, nodes + 1)))
+    await asyncio.gather(*(node.sessions.serving() for node in made._running.values()))
 
 
 def _free_ports(count: int) -> list[int]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from shardforge.errors import NetworkError
@@ -53,14 +53,6 @@ class CuttableNetwork(PeerNetwork):
         if self._cuts.apart(self.node, node):
             return refused(_cut_off(node))
         return super().call(node, method, body, seconds)
-
-    async def open_splice(
-        self, node: NodeId, preamble: bytes, make: Callable[[], asyncio.Protocol]
-    ) -> asyncio.Transport:
-        """Pass a client on, unless there is a cut."""
-        if self._cuts.apart(self.node, node):
-            raise _cut_off(node)
-        return await super().open_splice(node, preamble, make)
 
 
 def _cut_off(node: NodeId) -> NetworkError:

@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.reader import ShardReader
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.version_scan import STEPS
-from shardforge.txn.participant import Participant
-from shardforge.txn.reads import CHUNK_MAX, Chunk
-from shardforge.txn.scan import Scan
+from shardforge.txn.scan import CHUNK_MAX, Chunk, Scan
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -37,7 +36,7 @@ async def count_spans(
 ) -> AsyncGenerator[int, None]:
     """How many rows there are in the spans, portion by portion. Their bounds are prefixes of keys.
 
-    Of shards that are led here, only keys are read.
+    Of shards that are read here, only keys are read.
     """
     timestamp = await transaction.read_timestamp()
     coordinator.snapshots.pin(timestamp)
@@ -45,17 +44,11 @@ async def count_spans(
         for start, end in spans:
             written = transaction.writes.touches(start, end)
             parts = coordinator.router.shards_of(start, end)
-            participant, alone = parts[0][0], transaction.reads is None and transaction.streamed is None
-            if (
-                alone
-                and len(parts) == 1
-                and participant.local
-                and participant.term
-                and not participant.pending.commits
-                and not written
-            ):
+            alone = transaction.reads is None and transaction.streamed is None and not written
+            reader = parts[0][0].reader(timestamp) if alone and len(parts) == 1 else None
+            if reader is not None and not reader.pending.commits:
                 with suppress(DamageError):  # `scan` knows what to do
-                    counted = await _count_keys(participant, start, end, timestamp)
+                    counted = await _count_keys(reader, start, end, timestamp)
                     if counted is not None:
                         yield counted
                         continue
@@ -66,10 +59,10 @@ async def count_spans(
         coordinator.snapshots.unpin(timestamp)
 
 
-async def _count_keys(participant: Participant, start: bytes, end: bytes, timestamp: Timestamp) -> int | None:
+async def _count_keys(reader: ShardReader, start: bytes, end: bytes, timestamp: Timestamp) -> int | None:
     """The rows of a span, by its keys alone; None where most keys are old versions, which a scan seeks past."""
     # What is marked from now on draws a timestamp above this reader's.
-    engine_keys = participant.open_keys(*mvcc.versions_of(start, end), timestamp)
+    engine_keys = reader.engine.keys(*mvcc.versions_of(start, end))
     total, looked, last = 0, 0, b""
     while keys := list(islice(engine_keys, KEYS_A_TURN)):
         count, last = mvcc.count_seen(keys, timestamp, last)

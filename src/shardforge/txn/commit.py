@@ -1,53 +1,57 @@
-"""COMMIT: one entry for one shard, two phases for several. Rules R1, R3, R4 and R5 of the package.
+"""COMMIT in the client's process: one object with one outcome (rules R1, R3 and R5).
 
-    pending commits on every written key -> commit timestamp -> validation ->
-        one shard:    Commit
-        several:      Prepare in all but the anchor, in parallel; then CommitRecord at the anchor, which
-                      carries the anchor's own versions; answer; then Resolve, and Forget when all resolved
+    one shard:    CommitAll
+    several:      Mark in all at once -> timestamp -> Check -> Decide at the anchor -> Finish
 
-Writes too many for one command go in several Prepares, the anchor's too, also when there is one shard only. What was
-streamed is intents already (`streamed`): it is marked, validated and resolved with the rest. Rows that come in files
-(`loaded`) are intents between validation and the decision, and versions before the answer.
-
-With asynchronous replication COMMIT is answered when the entry that decides is durable in its leader's own log; pending
-commits and locks stay until it is applied, as ever. What touches the catalog waits for that too.
-
-The steps are callbacks of the shards' logs, not a task: once a commit may have been proposed, nothing that
-happens to the session stops it, and locks and pending commits go exactly when the outcome is known. The anchor is
-the shard with the most writes: those need no intents.
-
-Invariant: from the moment the timestamp is drawn until the outcome is applied, every written key carries
-this transaction's pending commit, in the term that the entry names.
+Writes that are too many for one command are streamed first. Rows that come in files are sent between the timestamp and
+the decision. Nothing that happens to the session stops a commit.
+Invariant: once the deciding call is sent, only its own answer or the anchor's next leader says what became of it. A new
+attempt begins only when the last one is known to have had no effect.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final, cast
 
-from shardforge.errors import ConsensusError, TransactionError, disk_full, serialization_failure
-from shardforge.ids import META_SHARD, Timestamp
-from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.keytables import KEYS_MAX
-from shardforge.scheduler.yielding import run_preemptible, yield_now
-from shardforge.shard.command import Commit, CommitRecord, Forget, KeyValue, Outcome, Prepare
-from shardforge.shard.pending import Pending, PendingCommit
-from shardforge.shard.weights import fits_one_command, size_of
-from shardforge.storage.damage import DamageError
-from shardforge.txn.bulk.loaded import link, reserve, stage
-from shardforge.txn.bulk.streamed import PIECES_UNDER_WAY, Streamed, keys_of
-from shardforge.txn.commit_part import CommitPart
-from shardforge.txn.participant import PLACE_BYTES, Participant
-from shardforge.txn.resolution import Resolution, unresolved_gone
-from shardforge.txn.rows import HeldLock
-from shardforge.txn.transaction import Transaction
-from shardforge.txn.validation import validate_reads
+from shardforge.errors import DatabaseError, TransactionError
+from shardforge.ids import INFINITY, META_SHARD, Timestamp
+from shardforge.scheduler.yielding import each, preemptible
+from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.command import KeyValue, Outcome
+from shardforge.shard.leader.commits import commit_now
+from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
+from shardforge.shard.leader.messages import (
+    Call,
+    Check,
+    CommitAll,
+    Decide,
+    Decided,
+    Describe,
+    Found,
+    Inquire,
+    Mark,
+    MovedError,
+    ReadKeys,
+    Reads,
+)
+from shardforge.shard.waiting import settle
+from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command, largest_value
+from shardforge.txn.bulk.loaded import announce_loaded, stage
+from shardforge.txn.bulk.streamed import stream
+from shardforge.txn.row_locks import followed
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
+    from shardforge.txn.transaction import Transaction
+
+LARGE: Final = 4_000
+"""A transaction with more writes streams them, and so lets others run."""
+READS_A_CALL: Final = 2_000
+AGAIN_SECONDS: Final = 0.2
+
+_ABORTED: Final = Timestamp(0)
 
 _log = logging.getLogger("shardforge.txn")
 
@@ -61,488 +65,285 @@ def unknown_outcome() -> TransactionError:
     )
 
 
-LARGE = 4_000
-"""Writes of a transaction whose commit lets others run between its steps."""
-STEP = 1_000
-"""One step looks at this many keys, and one command has as many: a few milliseconds of work."""
-
-
 class CommitProcess:
-    """One transaction's way from COMMIT to its outcome."""
-
-    __slots__ = (
-        "_anchor",
-        "_coordinator",
-        "_done",
-        "_failed",
-        "_fits_record",
-        "_full",
-        "_parts",
-        "_timestamp",
-        "_transaction",
-        "_waiting",
-        "large",
-    )
+    """One transaction's way from COMMIT to its outcome. `answer` gets the error for the client, or None."""
 
     def __init__(self, coordinator: Coordinator, transaction: Transaction) -> None:
+        self.answer: asyncio.Future[DatabaseError | None] = asyncio.get_running_loop().create_future()
         self._coordinator = coordinator
         self._transaction = transaction
-        self._timestamp = Timestamp(0)
-        self._waiting = 0
-        self.large = transaction.streamed is not None or len(transaction.writes.values) > LARGE
         self._anchor = b""
-        self._failed: Outcome | None = None
-        self._full = ""
-        """The disks that were full when a shard refused: taking the intents back may make room again."""
-        self._parts: list[CommitPart] = []
-        self._fits_record = True
-        self._done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        """The written key beside which the record is. It is chosen once."""
+        self._leader: Leader | None = None
+        self._timestamp = _ABORTED
+        """The timestamp of an entry without a record; see `commit_now`."""
+        self._recorded = False
+        self._prepared = False
+        """Whether a shard may have intents."""
+        self._reserved = _ABORTED
 
-    async def run(self) -> None:
-        """Commit, or raise 40001, 40003 or 53100."""
-        large, reserved = self.large, Timestamp(0)
-        try:
-            if large:  # each step takes a while: heartbeats must not wait for all of them
-                reserved = await reserve(self._coordinator, self._transaction)
-                await self._begin_large(reserved)
-            else:
-                self._split(self._transaction.writes.values.items())
-                self._choose_anchor()
-                for part in self._parts:
-                    keys = [key for key, _ in part.writes]
-                    self._open_commit(part, PendingCommit(self._transaction.id, self._transaction.floor, keys))
-                    self._extend_commit(part, keys)
-                for part in self._prepared_parts:
-                    part.cut(part.writes)
-            if not reserved or self._coordinator.oracle.last >= reserved:
-                drawn = self._coordinator.oracle.try_next()
-                reserved = drawn or await self._coordinator.oracle.next()
-            self._timestamp = reserved
-            for part in self._parts:
-                part.current_commit().timestamp = self._timestamp
-            await self._validate_whole()
-            if large:
-                await yield_now()
-                streamed = self._transaction.streamed
-                if streamed is not None and streamed.source is not None:
-                    await stage(self._coordinator, self._transaction, streamed, self._timestamp)
-        except BaseException:
-            if large:
-                self._decided_as(committed=False)
-                self._transaction.unlocking = self._coordinator.spawn(self._withdraw_large())
-            else:
-                self._end(Outcome.REFUSED)
-            raise
-        if self._prepared_parts:
-            self._prepare()
-        else:
-            self._commit_one_shard()
-        outcome = await self._done
-        if outcome is Outcome.REFUSED:
-            full = self._full or self._coordinator.full
-            raise disk_full(full) if full else serialization_failure()
-        if outcome is Outcome.UNKNOWN:
-            raise unknown_outcome()
+    def begin(self) -> None:
+        """Begin to commit."""
+        if not self._begin_here():
+            _ = self._coordinator.tasks.spawn(self._run())
 
-    # ---- pending commits, validation -----------------------------------------------------------------------
+    # ---- one shard of this process, without a task -----------------------------------------------
 
-    async def _begin_large(self, reserved: Timestamp) -> None:
-        """Set the pending commits, letting others run. `reserved`: the timestamp, if there is one already.
+    def _begin_here(self) -> bool:
+        transaction, router = self._transaction, self._coordinator.router
+        values, shards = transaction.writes.values, transaction.row_locks.shards
+        if len(shards) != 1 or transaction.reads is not None or self._is_large():
+            return False
+        writes: list[KeyValue] = list(values.items())
+        home = router.shard_of(writes[0][0])
+        leader = home.leader
+        if leader is None or home not in shards or not fits_one_command(writes) or self._is_early(home):
+            return False
+        for key, _ in writes:
+            if router.shard_of(key) is not home:
+                return False
+        self._leader = leader
+        self._timestamp = commit_now(leader, transaction.id, shards[home], writes, self._ordered_here)
+        if self._timestamp:
+            self._anchor, transaction.marking = writes[0][0], True
+        return self._timestamp > 0
 
-        Who meets a pending commit that is not complete waits for it as for any other.
-        """
-        self._timestamp = reserved
-        left = iter(self._transaction.writes.values.items())
-        while portion := list(islice(left, STEP)):
-            self._split(portion)
-            await yield_now()
-        if self._transaction.streamed is not None:
-            await self._split_streamed(self._transaction.streamed)
-        self._choose_anchor()
-        for part in self._parts:
-            written = await run_preemptible(keys_of, part.writes)
-            commit = await run_preemptible(part.large_commit, self._transaction.id, self._transaction.floor, written)
-            await unresolved_gone(part.participant, written)
-            self._open_commit(part, commit)
-            keys = commit.keys
-            for start in range(0, len(keys), STEP):
-                self._extend_commit(part, keys[start : start + STEP])
-                await yield_now()
-        for part in self._prepared_parts:
-            if part.streamed or part.loaded or len(part.writes) > KEYS_MAX:
-                part.values = None
-            for start in range(0, len(part.writes), STEP):
-                part.cut(part.writes[start : start + STEP])
-                await yield_now()
-
-    async def _withdraw_large(self) -> None:
-        """Withdraw a large commit of which only intents were ordered: take off its pending commits, yielding, and then
-        its locks.
-        """
-        for part in self._parts:
-            if part.commit is not None:
-                pending, commit = part.participant.pending, part.current_commit()
-                await _released(pending, commit, commit.keys)
-                pending.close(commit)
-        self._coordinator.abandon(self._transaction)
-
-    def _split(self, writes: Iterable[KeyValue]) -> None:
-        """Each write to the part of its shard."""
-        shard_of = self._coordinator.router.shard_of
-        parts = {part.participant.replica.id: part for part in self._parts}
-        for write in writes:
-            participant = shard_of(write[0])
-            shard = participant.replica.id
-            part = parts.get(shard)
-            if part is None:
-                part = parts[shard] = CommitPart(participant)
-                if self.large:
-                    part.writes = Pile()
-                self._parts.append(part)
-            part.writes.append(write)
-
-    async def _split_streamed(self, streamed: Streamed) -> None:
-        """Each key of an intent to the part of its shard, which has to be led as it was then (rule R1)."""
-        shard_of = self._coordinator.router.shard_of
-        parts = {part.participant: part for part in self._parts}
-        for participant, term in streamed.terms.items():
-            if participant.term != term:
-                raise serialization_failure()
-            if participant not in parts:
-                parts[participant] = CommitPart(participant)
-                self._parts.append(parts[participant])
-            parts[participant].streamed, parts[participant].loaded = Pile(), Pile()
-        values = self._transaction.writes.values
-        left = iter(streamed.order)
-        while portion := list(islice(left, STEP)):
-            for key in portion:
-                if key not in values:
-                    part = parts.get(shard_of(key))
-                    if part is None:
-                        raise serialization_failure()
-                    part.streamed.append(key)
-            await yield_now()
-        left = iter(streamed.loaded)
-        while portion := list(islice(left, STEP)):
-            for key in portion:
-                part = parts.get(shard_of(key))
-                if part is None:
-                    raise serialization_failure()
-                part.loaded.append(key)
-                part.places.add(key[:PLACE_BYTES])
-            await yield_now()
-
-    def _choose_anchor(self) -> None:
-        """The shard with a large value, or with most writes: they need no intents where they fit one command."""
-        streamed = self._transaction.streamed
-        if streamed is not None:
-            home = self._coordinator.router.shard_of(streamed.anchor)
-            self._parts.sort(key=lambda part: part.participant is not home)
-            self._anchor, self._fits_record = streamed.anchor, False
+    def _ordered_here(self, outcome: Outcome) -> None:
+        leader = self._leader
+        assert leader is not None, "it has ordered the entry"
+        if outcome is Outcome.APPLIED and not leader.over:
+            self._coordinator.forget(self._transaction)
+            self._decided(self._timestamp)
+            settle(self.answer, None)
             return
-        if len(self._parts) > 1:
-            self._parts.sort(key=lambda part: (not part.has_large_value(), -len(part.writes)))
-        first = self._parts[0].writes
-        self._anchor, self._fits_record = first[0][0], fits_one_command(first)
+        if outcome is Outcome.NO_ROOM:
+            _ = self._coordinator.tasks.spawn(self._end(_ABORTED, leader.failure(outcome)))
+            return
+        leader.leaders.renew(leader)
+        _ = self._coordinator.tasks.spawn(self._run())
 
-    def _open_commit(self, part: CommitPart, commit: PendingCommit) -> None:
-        if not part.term:
-            raise ConsensusError(f"shard {part.participant.replica.id} has no leader")
-        if (part.streamed or part.loaded) and commit.txn in part.participant.pending.commits:
-            raise serialization_failure()  # a leader was lost and came back
-        part.commit = commit
-        commit.timestamp = self._timestamp  # if reserved: nobody reads at it before all keys have their pending commit
-        part.participant.pending.open(commit)
-
-    def _extend_commit(self, part: CommitPart, keys: Sequence[bytes]) -> None:
-        assert part.commit is not None, "it is open"
-        if not part.participant.pending.extend(part.commit, keys):
-            raise serialization_failure()
-
-    async def _validate_whole(self) -> None:
-        """Validate; where damaged files keep that from being told, again when they are repaired."""
-        while True:
-            found: DamageError | None = None
-            try:
-                await self._validate()
-            except DamageError as damage:
-                found = damage
-            if found is None:
-                return
-            damaged = [one for one in self._coordinator.router.shards if one.damaged]
-            try:
-                for participant in damaged:
-                    await participant.replaced(found)
-            except DamageError:
-                damaged = []
-            if not damaged:
-                raise serialization_failure() from found
-
-    async def _validate(self) -> None:
-        """Waits only for shards that are led by another node, or where leadership changed."""
+    def _is_large(self) -> bool:
         transaction = self._transaction
-        await self._validate_locks()
-        if transaction.reads is not None and transaction.snapshot:
-            router = self._coordinator.router
-            await validate_reads(router, transaction.reads, transaction.id, transaction.snapshot, self._timestamp)
-        for part in self._parts:
-            if part.participant.term != part.term:
-                raise serialization_failure()
-
-    async def _validate_locks(self) -> None:
-        """Rule R4, and R3 for rows locked but not written.
-
-        A lock that was held without a break in the leader's memory vouches for its row; where the leader
-        changed, the version that was seen has to be the newest still, and the row be locked again: otherwise whoever
-        locked it there meanwhile would vouch for a version that is the newest no more.
-        """
-        transaction = self._transaction
-        broken: list[tuple[bytes, HeldLock]] = []
-        locks = iter(transaction.locks.items())
-        while portion := list(islice(locks, STEP)):
-            broken += [(key, held) for key, held in portion if held.term != held.participant.term]
-            if self.large or len(portion) == STEP:
-                await yield_now()
-        for key, held in broken:
-            participant = self._coordinator.router.shard_of(key)
-            if not participant.term:
-                raise serialization_failure()
-            if not await participant.version_unchanged(key, held.version, transaction.id):
-                raise serialization_failure()
-            if not participant.locks.acquire(key, transaction.id, held.strength):
-                raise serialization_failure()
-
-    # ---- one shard -------------------------------------------------------------------------------
-
-    def _commit_one_shard(self) -> None:
-        part = self._parts[0]
-        transaction = self._transaction
-        command = Commit(transaction.id, self._timestamp, part.term, part.writes, transaction.number)
-        part.participant.propose(command, self._end, self._on_stored())
-
-    # ---- several shards --------------------------------------------------------------------------
-
-    def _prepare(self) -> None:
-        parts = self._prepared_parts
-        self._waiting = sum(len(part.pieces) for part in parts)  # before the first: a stopped replica answers at once
-        if not self._waiting:
-            self._decide()
-        for part in parts:
-            part.unsent = iter(part.pieces)
-        for part in parts:
-            for _ in range(PIECES_UNDER_WAY):
-                self._prepare_next(part)
-
-    def _prepare_next(self, part: CommitPart) -> None:
-        """Order the next of a shard's pieces: others' commands can come between them."""
-        writes = next(part.unsent, None)
-        if writes is not None:
-            transaction = self._transaction
-            command = Prepare(transaction.id, self._timestamp, transaction.floor, part.term, self._anchor, writes)
-            part.participant.propose(command, self._on_prepared(part))
-
-    @property
-    def _prepared_parts(self) -> list[CommitPart]:
-        """The shards that get intents: all but the anchor, unless its writes are too many for one command."""
-        return self._parts[1:] if self._fits_record else self._parts
-
-    def _on_prepared(self, part: CommitPart) -> Callable[[Outcome], None]:
-        def prepared(outcome: Outcome) -> None:
-            self._waiting -= 1
-            if outcome is Outcome.APPLIED:
-                part.prepared = True
-            else:
-                self._failed = outcome
-            if self._failed is None:
-                self._prepare_next(part)
-            else:
-                self._waiting -= sum(1 for _ in part.unsent)  # they are not ordered any more
-            if self._waiting == 0:
-                if self._failed is None:
-                    self._decide()
-                else:
-                    self._abort()
-
-        return prepared
-
-    def _decide(self) -> None:
-        prepared = self._prepared_parts
-        for part in prepared:
-            part.current_commit().values = part.values
-        anchor = self._parts[0]
-        command = CommitRecord(
-            self._transaction.id,
-            self._timestamp,
-            anchor.term,
-            self._anchor,
-            tuple(part.participant.replica.id for part in prepared),
-            anchor.writes if self._fits_record else (),
-            self._transaction.number,
+        return (
+            transaction.streamed is not None
+            or len(transaction.writes.values) > LARGE
+            or len(transaction.locks) > LOCKS_A_TURN
         )
-        anchor.participant.propose(command, self._decided, self._on_stored())
 
-    def _decided(self, outcome: Outcome) -> None:
-        if outcome is Outcome.REFUSED:
-            self._abort()
-            return
-        if outcome is Outcome.APPLIED:
-            streamed = self._transaction.streamed
-            if streamed is not None and streamed.files:
-                self._transaction.unlocking = self._coordinator.spawn(self._end_loaded(streamed.files))
-                return
-            if self.large:
-                for part in self._prepared_parts:
-                    part.current_commit().committed = True
-                self._transaction.unlocking = self._coordinator.spawn(self._end_large())
-                return
-            self._resolve()
-        self._end(outcome)
+    def _is_early(self, home: Shard) -> bool:
+        """Whether the client is answered before a majority has the decision. The catalog and files wait for it."""
+        if not self._coordinator.asynchronous or self._transaction.streamed is not None:
+            return False
+        alone = home.leader is not None and home.leader.replica.alone
+        return not alone and all(shard.id != META_SHARD for shard in self._transaction.row_locks.shards)
 
-    async def _end_loaded(self, files: Mapping[Participant, Sequence[bytes]]) -> None:
-        """End a commit with loaded files, once the engines have them. Readers of their keys wait until then."""
-        for part in self._prepared_parts:
-            found = files.get(part.participant)
-            if found and not await link(part.participant, self._transaction.id, self._timestamp, found):
-                part.lost = True
-            else:
-                part.current_commit().committed = True
-        self._coordinator.oracle.reach(self._timestamp)
-        await self._end_large()
+    # ---- attempts --------------------------------------------------------------------------------
 
-    async def _end_large(self) -> None:
-        """Show the outcome at once; the rest takes a while, and lets others run between its steps."""
-        if self._coordinator.feeds:
-            written = self._transaction.written()
-            while portion := [key for key, _ in islice(written, STEP)]:
-                self._coordinator.tell(portion, self._timestamp)
-                await yield_now()
-        if self._fits_record:  # the anchor's versions came with the record
-            anchor = self._parts[0]
-            anchor.participant.pending.remove(anchor.current_commit())
-        for part in self._prepared_parts:
-            part.current_commit().settle()
-        self._decided_as(committed=True)
-        if not self._done.done():
-            self._answer(Outcome.APPLIED)
-        await yield_now()
-        for part in self._prepared_parts:
-            if part.loaded and not part.lost:
-                await self._release_loaded(part)
-        self._resolve()
-        await self._coordinator.end_large(self._transaction, self._timestamp)
+    async def _run(self) -> None:
+        refusal: DatabaseError | None = None
+        try:
+            try:
+                timestamp = await self._applied_here() if self._timestamp else None
+                while timestamp is None:
+                    large = self._is_large() or self._transaction.reads is not None
+                    timestamp = await (preemptible(self._attempt()) if large else self._attempt())
+            except DatabaseError as error:
+                timestamp, refusal = _ABORTED, error
+            if refusal is None or refusal.sqlstate != "40003":
+                await self._end(timestamp, refusal)
+        finally:
+            if self._transaction.undecided:  # the leaders end what it has left
+                self._coordinator.forget(self._transaction)
+            if not self.answer.done():
+                self.answer.set_result(None if self._transaction.committed else unknown_outcome())
 
-    async def _release_loaded(self, part: CommitPart) -> None:
-        """The engine has these rows."""
-        commit = part.current_commit()
-        await _released(part.participant.pending, commit, part.loaded)
-        commit.keys = commit.intents
-
-    def _resolve(self) -> None:
-        """The decision is durable: show it, and let the intents become versions in the background."""
-        self._waiting = len(self._prepared_parts)
-        parts = [part for part in self._prepared_parts if not part.lost]
-        for part in parts:
-            part.current_commit().committed = True
-        for part in parts:
-            self._begin_resolution(part, self._timestamp, self._resolved)
-
-    def _begin_resolution(self, part: CommitPart, timestamp: Timestamp, end: Callable[[bool], None]) -> None:
-        assert part.commit is not None, "pending commits are set before anything is proposed"
-        streamed, intents = self._transaction.streamed, part.commit.intents
-        average = size_of(part.writes[:STEP]) // max(1, min(STEP, len(part.writes)))
-        if streamed is not None:
-            average = max(average, streamed.size // max(1, len(streamed.order)))
-        Resolution(part.participant, self._transaction.id, timestamp, intents, end, average).begin()
-
-    def _resolved(self, done: bool) -> None:
-        """Forget the record once no intent refers to it; the successor of a replica that stopped finds it otherwise."""
-        self._waiting -= done
-        if self._waiting == 0:
-            # The record is where the key is by now (rule R5).
-            home = self._coordinator.router.shard_of(self._anchor)
-            home.defer(Forget(self._transaction.id, self._anchor), _ignore)
-
-    def _abort(self) -> None:
-        """No commit record can be written any more: take the intents back, then answer."""
-        self._full = self._coordinator.full
-        prepared = [part for part in self._prepared_parts if part.prepared]
-        self._waiting = len(prepared)
-        if not prepared:
-            self._end(Outcome.REFUSED)
-        for part in prepared:
-            self._begin_resolution(part, Timestamp(0), self._taken_back)
-
-    def _taken_back(self, _: bool) -> None:
-        self._waiting -= 1
-        if self._waiting == 0:
-            self._end(Outcome.REFUSED)
-
-    # ---- the end ---------------------------------------------------------------------------------
-
-    def _on_stored(self) -> Callable[[], None] | None:
-        """The callback for when the leader has the decision durable: with asynchronous replication, it answers the
-        client.
-        """
-        if not self._coordinator.asynchronous:
+    async def _attempt(self) -> Timestamp | None:
+        """The commit timestamp; 0 if another has aborted it; None if a leader has changed. Raises a refusal."""
+        transaction, locks = self._transaction, self._transaction.row_locks
+        if not transaction.marking and self._needs_streaming():
+            await preemptible(stream(self._coordinator, transaction, everything=True))
+        parts = self._parts()
+        rolls, home = dict(locks.present()), self._coordinator.router.shard_of(self._anchor)
+        checks = self._checks(rolls)
+        reads = checks[home].pop() if checks.get(home) else None
+        if not checks.get(home):
+            checks.pop(home, None)
+        if any(shard.retired for shard in rolls):  # others may have run amid a large transaction's work
             return None
-        if any(part.loaded or part.participant.replica.id == META_SHARD for part in self._parts):
-            return None  # rows that come in files are not there before the link
-        return self._answer_early
+        txn, early, transaction.marking = transaction.id, self._is_early(home), True
+        if len(parts) == 1 and not checks and parts[home] and not self._prepared:
+            return await self._decide(home, CommitAll(txn, rolls[home], self._anchor, parts[home], reads, early))
+        self._prepared = True
+        timestamp = await self._mark(parts, rolls)
+        if timestamp is None or (checks and not await self._check(checks, rolls, timestamp)):
+            return None
+        streamed = transaction.streamed
+        if streamed is not None and streamed.source is not None:
+            staged = await stage(self._coordinator, transaction, streamed, timestamp, list(parts))
+            if not staged:
+                return None
+        return await self._decide(home, Decide(txn, rolls[home], self._anchor, timestamp, reads, early))
 
-    def _answer_early(self) -> None:
-        """Where another leadership has begun meanwhile, the entry may be refused: its outcome is waited for."""
-        if self._done.done() or any(part.participant.term != part.term for part in self._parts):
-            return
-        self._answer(Outcome.APPLIED)
+    def _needs_streaming(self) -> bool:
+        values = self._transaction.writes.values
+        if self._transaction.streamed is not None or len(values) > LARGE:
+            return True
+        return not fits_one_command(list(values.items()))
 
-    def _end(self, outcome: Outcome) -> None:
-        """Take off pending commits and locks, and answer.
-
-        A pending commit that is committed stays until its intents are resolved. With an unknown outcome nobody can
-        settle the pending commits before a restart, so readers that need them are refused.
-        """
-        for part in self._parts:
-            if part.commit is None:
-                continue
-            commit = part.current_commit()
-            if commit.committed:
-                commit.settle()
-            elif outcome is Outcome.UNKNOWN:
-                commit.strand()
-            else:
-                part.participant.pending.remove(commit)
-        if outcome is Outcome.APPLIED:
-            self._coordinator.committed(self._transaction, self._timestamp)
-        if outcome is Outcome.UNKNOWN:
-            self._coordinator.doubt(self._timestamp)
-        if outcome is Outcome.REFUSED:
-            self._coordinator.abandon(self._transaction)
+    def _parts(self) -> dict[Shard, list[KeyValue]]:
+        """The writes of each shard; none where they were streamed. The first call chooses the anchor."""
+        transaction, router = self._transaction, self._coordinator.router
+        parts: dict[Shard, list[KeyValue]] = {}
+        if transaction.streamed is not None:
+            self._anchor = transaction.streamed.anchor
+            parts = {shard: [] for shard in followed(router, transaction.streamed.shards)}
         else:
-            self._coordinator.finish(self._transaction)
-        if outcome is not Outcome.UNKNOWN:
-            self._decided_as(committed=outcome is Outcome.APPLIED)
-        if not self._done.done():
-            self._answer(outcome)
-        elif outcome is not Outcome.APPLIED and not self._done.cancelled():
-            _log.warning("a commit that was answered before a majority had it may be lost")
+            for write in transaction.writes.values.items():
+                parts.setdefault(router.shard_of(write[0]), []).append(write)
+            self._anchor = self._anchor or max(parts.items(), key=_fitness)[1][0][0]
+        for shard in parts:
+            transaction.row_locks.enter(transaction, shard)
+        return parts
 
-    def _answer(self, outcome: Outcome) -> None:
-        if outcome is Outcome.APPLIED and self._timestamp > self._coordinator.answered:
-            self._coordinator.answered = self._timestamp
-        self._done.set_result(outcome)
+    def _checks(self, rolls: dict[Shard, Timestamp]) -> dict[Shard, list[Reads]]:
+        """The shards that rule R3 asks, each with what was read there. A mark stands for the lock of a written row."""
+        transaction, router = self._transaction, self._coordinator.router
+        checks: dict[Shard, list[Reads]] = {}
+        if self._is_large():
+            checks = {shard: [] for shard, roll in rolls.items() if roll != INFINITY}
+        elif len(rolls) > 1:
+            values = transaction.writes.values
+            checks = {router.shard_of(key): [] for key in transaction.locks if key not in values}
+        reads, snapshot = transaction.reads, transaction.snapshot
+        if reads is not None and snapshot:
+            for key in each(reads.keys):
+                _portion(checks, router.shard_of(key), snapshot).keys.append(key)
+            for span in each(reads.spans):
+                for shard, low, high in router.shards_of(span[0], span[1]):
+                    _portion(checks, shard, snapshot).spans.append((low, high))
+        return checks
 
-    def _decided_as(self, *, committed: bool) -> None:
+    async def _mark(self, parts: dict[Shard, list[KeyValue]], rolls: dict[Shard, Timestamp]) -> Timestamp | None:
+        """Mark all writes, and only then draw the timestamp (rule R1)."""
+        transaction, oracle = self._transaction, self._coordinator.oracle
+        streamed = transaction.streamed
+        if streamed is not None and streamed.source is not None:
+            shards = {shard: rolls[shard] for shard in parts}
+            reserved = await announce_loaded(self._coordinator, transaction, streamed, shards)
+            if reserved is None:
+                return None
+            self._reserved = reserved
+        floor = Timestamp(max(0, self._reserved - 1))
+        marks: list[tuple[Shard, Call]] = [
+            (shard, Mark(transaction.id, rolls[shard], self._anchor, writes, floor)) for shard, writes in parts.items()
+        ]
+        if None in await ask_all(marks):
+            return None
+        return max(oracle.try_next() or await oracle.next(), self._reserved)
+
+    async def _check(
+        self, checks: dict[Shard, list[Reads]], rolls: dict[Shard, Timestamp], timestamp: Timestamp
+    ) -> bool:
+        txn = self._transaction.id
+        while checks:
+            calls: list[tuple[Shard, Call]] = [
+                (shard, Check(txn, rolls.get(shard, INFINITY), timestamp, reads.pop() if reads else None))
+                for shard, reads in checks.items()
+            ]
+            if None in await ask_all(calls):
+                return False
+            checks = {shard: reads for shard, reads in checks.items() if reads}
+        return True
+
+    # ---- the decision ----------------------------------------------------------------------------
+
+    async def _decide(self, home: Shard, call: Call) -> Timestamp | None:
+        self._coordinator.membership.check()  # by the roster that came with the timestamp (rule R8)
+        if home.retired:
+            return None
+        if not home.tenure:  # nothing is in doubt while nobody is known to lead
+            await self._coordinator.access.ask_at(self._anchor, Describe())
+            return None
+        decided: Decided | None = None
+        failure: DatabaseError | None = None
+        try:
+            decided = await home.ask(call)
+        except MovedError:
+            decided = None
+        except DatabaseError as error:
+            if error.sqlstate in ("40001", "53100"):
+                raise  # the leader refuses every copy of the call
+            failure = error
+            if error.sqlstate == "57P03":  # the client has waited long enough
+                settle(self.answer, unknown_outcome())
+        if decided is not None and not decided.final:
+            self._transaction.timestamp = decided.timestamp or _ABORTED
+            settle(self.answer, None)
+        if decided is None or not decided.final:
+            decided = cast(
+                "Decided", await self._insist(Inquire(self._transaction.id, self._anchor, failure is not None))
+            )
+        if decided.finished and not home.retired:
+            del self._transaction.row_locks.shards[home]
+        self._recorded = decided.timestamp is not None
+        if failure is not None and not decided.timestamp:
+            raise failure
+        return decided.timestamp
+
+    async def _applied_here(self) -> Timestamp | None:
+        """Whether an entry without a record was applied: no other commit has its timestamp."""
+        timestamp, snapshots = self._timestamp, self._coordinator.snapshots
+        snapshots.pin(timestamp)
+        try:
+            found: Found = await self._insist(ReadKeys((self._anchor,), timestamp))
+        finally:
+            snapshots.unpin(timestamp)
+        return timestamp if found.versions[0][0] == timestamp else None
+
+    async def _insist(self, call: Call) -> Any:
+        """Ask the anchor's leader. While there is none the client gets 40003, and the question stays. Raises 40003."""
+        while True:
+            try:
+                return await self._coordinator.access.ask_at(self._anchor, call)
+            except DatabaseError as error:
+                if error.sqlstate != "57P03":
+                    raise unknown_outcome() from error
+                settle(self.answer, unknown_outcome())
+            await asyncio.sleep(AGAIN_SECONDS)
+
+    async def _end(self, timestamp: Timestamp, refusal: DatabaseError | None) -> None:
+        """Free the locks, and then answer: NOWAIT and SKIP LOCKED must not meet them after the answer."""
+        coordinator, transaction = self._coordinator, self._transaction
+        if self._recorded:
+            coordinator.records.add(
+                transaction.id, self._anchor, transaction.row_locks.shards if self._prepared else ()
+            )
+        if not timestamp and transaction.timestamp:
+            _log.warning("a commit that was answered before a majority had it is lost")
+        ahead = 0 < timestamp == self._reserved
+        await coordinator.finish(transaction, timestamp, ahead=ahead)
+        if ahead:  # whoever begins after the answer has to read above it
+            await coordinator.oracle.reach(timestamp)
+        self._decided(timestamp)
+        settle(self.answer, None if timestamp else refusal or lost_locks())
+
+    def _decided(self, timestamp: Timestamp) -> None:
         transaction = self._transaction
-        transaction.undecided, transaction.committed = False, committed
+        self._coordinator.oracle.hear(timestamp)
+        transaction.undecided, transaction.committed, transaction.timestamp = False, timestamp > 0, timestamp
         if transaction.on_end is not None:
-            transaction.on_end(committed)
+            transaction.on_end(transaction.committed)
 
 
-async def _released(pending: Pending, commit: PendingCommit, keys: Sequence[bytes]) -> None:
-    for start in range(0, len(keys), STEP):
-        pending.release(commit, keys[start : start + STEP])
-        await yield_now()
+def _fitness(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
+    """The anchor's writes need no intents, and a shard that is led here needs no messages."""
+    shard, writes = part
+    return largest_value(writes) > COMMAND_BYTES_MAX, shard.leader is not None, len(writes)
 
 
-def _ignore(_: Outcome) -> None:
-    """A lost Forget is found again by the next leader's sweep."""
+def _portion(checks: dict[Shard, list[Reads]], shard: Shard, snapshot: Timestamp) -> Reads:
+    """The portion of a shard's reads that has room for one more."""
+    portions = checks.setdefault(shard, [])
+    if not portions or len(portions[-1].keys) + len(portions[-1].spans) >= READS_A_CALL:
+        portions.append(Reads(snapshot, [], []))
+    return portions[-1]

@@ -2,8 +2,8 @@
 
 A key has a record, an ordinary version in the store that the transaction writes with its rows. Whoever commits
 with the key first claims the record, which is a row lock on it: so of several attempts one at a time decides, an
-attempt whose commit is under way is waited for by its pending commit, and after a change of leadership the record's
-version is checked again (rule R4). The record's version *is* the commit timestamp. Records are kept for a day.
+attempt whose commit is under way is waited for by its pending commit, and the lock outlives
+the shard's leader (rule R6). The record's version *is* the commit timestamp. Records are kept for a day.
 
 Invariant: a transaction that writes a record has held the claim, and found no record, up to its commit timestamp.
 """
@@ -11,7 +11,6 @@ Invariant: a transaction that writes a record has held the claim, and found no r
 from __future__ import annotations
 
 import logging
-from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -20,7 +19,9 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.keys import BUCKETS, commit_key_prefix, prefix_end
 from shardforge.ports import Clock
-from shardforge.txn.locks import LockStrength
+from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.leader.messages import PairsIn
+from shardforge.storage import mvcc
 from shardforge.txn.rows import Isolation, WaitPolicy
 from shardforge.txn.transaction import Transaction
 
@@ -96,15 +97,15 @@ class CommitKeyCollector:
         return total
 
     async def _old(self, start: bytes, end: bytes, horizon: Timestamp) -> list[bytes]:
-        for participant, low, high in self._coordinator.router.shards_of(start, end):
-            if participant.remote is not None:
-                page = await participant.remote.scan(((low, high),), horizon, RECORDS_A_TRANSACTION, reverse=False)
-                keys = [key for key, _, _ in page.rows]
-            else:
-                found = participant.open_scan(low, high, horizon, reverse=False)
-                keys = [key for key, _ in islice(found, RECORDS_A_TRANSACTION)]
+        """The first keys that were written before the horizon. The versions of that time are long gone."""
+        while start < end:
+            shard, _, high = self._coordinator.router.part(start, end)
+            found = await shard.ask(PairsIn(*mvcc.history_span(start, high), RECORDS_A_TRANSACTION))
+            old = [mvcc.key_of(key) for key, _ in found.pairs if mvcc.is_row(key) and mvcc.seen_by(key, horizon)]
+            keys = [key for key in dict.fromkeys(old) if key >= start]
             if keys:
                 return keys
+            start = prefix_end(mvcc.key_of(found.pairs[-1][0])) if len(found.pairs) == RECORDS_A_TRANSACTION else high
         return []
 
     async def _remove(self, keys: list[bytes], horizon: Timestamp) -> int:

@@ -8,19 +8,22 @@ may be deleting that. ON CONFLICT locks the row that it meets as the statement s
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from shardforge.errors import serialization_failure
+from shardforge.errors import TransactionError, serialization_failure
 from shardforge.ids import Timestamp
+from shardforge.shard.access import Shard
+from shardforge.shard.leader.leader import Holder, Leader
+from shardforge.shard.leader.locks import LockStrength
 from shardforge.storage.damage import DamageError
-from shardforge.txn.locks import LockStrength
-from shardforge.txn.participant import Participant
-from shardforge.txn.reads import newest_settled
+from shardforge.storage.newest_cache import Entry
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.transaction import Transaction
+
+_VACANT: Final = HeldLock(LockStrength.UPDATE, Timestamp(0))
 
 
 def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequence[bytes]) -> bool:
@@ -31,80 +34,65 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
     locks, shard_of = transaction.locks, coordinator.router.shard_of
     if locks.has_any(keys):  # what it has written is among them
         return False
-    shards: dict[Participant, list[bytes]] = {}
+    shards: dict[Shard, list[bytes]] = {}
     for key in keys:
         shards.setdefault(shard_of(key), []).append(key)
     deleted: dict[bytes, int] = {}
-    for participant, wanted in shards.items():
+    places: list[tuple[Leader, Holder, list[bytes]]] = []
+    for shard, wanted in shards.items():
+        leader, holder = shard.leader, transaction.row_locks.holder_at(transaction, shard)
+        if leader is None or holder is None or not leader.lease.held() or not leader.locks.are_free(wanted):
+            return False
         try:
-            found = participant.deletions(wanted) if participant.locks.are_free(wanted) else None
+            found = leader.deletions(wanted)
         except DamageError:
             found = None
         if found is None:
             return False
         deleted.update(found)
+        places.append((leader, holder, wanted))
     if (
         deleted
         and transaction.isolation is not Isolation.READ_COMMITTED
         and max(deleted.values()) > transaction.snapshot
     ):
         return False
-    for participant, wanted in shards.items():
-        participant.locks.acquire_all(wanted, transaction.id, LockStrength.UPDATE)
-        term = participant.replica.led_term
-        held = HeldLock(LockStrength.UPDATE, Timestamp(0), participant, term)
-        for key in wanted:
-            version = deleted.get(key, 0)
-            if version != held.version:
-                held = HeldLock(LockStrength.UPDATE, Timestamp(version), participant, term)
-            locks[key] = held
+    for leader, holder, wanted in places:
+        leader.locks.acquire_all(wanted, transaction.id, LockStrength.UPDATE)
+        holder.locks.set_all(wanted, 0)
+    locks.set_all(keys, _VACANT)
     return True
 
 
-async def lock_existing(
-    transaction: Transaction, coordinator: Coordinator, key: bytes, strength: LockStrength
-) -> Locked:
-    """Lock a row if the statement sees one under the key. Raises: as `Transaction.lock`."""
-    before, absent = transaction.locks.get(key), Locked(key, granted=False, value=None, changed=False)
-    if transaction.isolation is not Isolation.READ_COMMITTED and await transaction.get(key) is None:
-        return absent
-    [locked] = await transaction.lock([key], strength, WaitPolicy.SKIP)
-    if not locked.granted:
-        _, value = await newest_settled(coordinator.router, key)
-        if value is None and transaction.isolation is Isolation.READ_COMMITTED:
-            return absent
-        [locked] = await transaction.lock([key], strength, WaitPolicy.BLOCK)
-    if locked.value is not None:
-        return locked
-    set_back(transaction, key, before)
-    return absent
+def not_granted(transaction: Transaction, key: bytes, newest: Entry, policy: WaitPolicy) -> Locked:
+    """A row that was not waited for. Raises 55P03 for NOWAIT, and 40001 where the snapshot must not meet it."""
+    if policy is WaitPolicy.ERROR:
+        raise TransactionError("could not obtain lock on row", "55P03")
+    version, value = newest
+    if value is not None and policy is WaitPolicy.PROPOSE:
+        return _met(transaction, key, version, value, held=False)
+    if value is not None and transaction.isolation is Isolation.SERIALIZABLE and transaction.snapshot < version:
+        raise serialization_failure()
+    return Locked(key, granted=False, value=value, changed=False)
 
 
-async def staying_row(transaction: Transaction, coordinator: Coordinator, key: bytes) -> tuple[int, bytes] | None:
-    """The version and value of a row that others have locked, unless one of them may be deleting it."""
-    others = coordinator.router.shard_of(key).locks.holders(key)
-    if key in transaction.locks or not others or any(held is LockStrength.UPDATE for _, held in others):
-        return None
-    version, value = await newest_settled(coordinator.router, key)
-    return None if value is None else (version, value)
-
-
-async def lock_proposed(
-    transaction: Transaction, coordinator: Coordinator, key: bytes, existing: LockStrength
-) -> Locked:
+async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStrength) -> Locked:
     """Lock a key for writing if it is free, or the row there as `existing` says.
 
     Raises: as `Transaction.lock`.
     """
-    before = transaction.locks.get(key)
-    locked = transaction.lock_now(key, LockStrength.UPDATE)
+    before, whole = transaction.locks.get(key), LockStrength.UPDATE
+    locked = transaction.lock_at_once(key, whole, WaitPolicy.BLOCK)
     if locked is None:
-        if existing is LockStrength.KEY_SHARE and (found := await staying_row(transaction, coordinator, key)):
-            return _met(transaction, key, *found, held=False)
-        [locked] = await transaction.lock([key], existing, WaitPolicy.BLOCK)
+        only_read = existing is LockStrength.KEY_SHARE and before is None
+        locked = await transaction.lock_in_turn(key, whole, WaitPolicy.PROPOSE if only_read else WaitPolicy.SKIP)
+        if only_read and not locked.granted:
+            return locked
+    if not locked.granted:
+        locked = await transaction.lock_in_turn(key, existing, WaitPolicy.BLOCK)
         if locked.value is None:  # two that both keep the weaker lock while they ask for the stronger would deadlock
             set_back(transaction, key, before)
-            [locked] = await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+            locked = await transaction.lock_in_turn(key, whole, WaitPolicy.BLOCK)
     if locked.value is None or key in transaction.writes.values:
         return locked
     if existing is not LockStrength.KEY_SHARE:
@@ -130,13 +118,12 @@ def set_back(transaction: Transaction, key: bytes, before: HeldLock | None) -> N
     if before is not None:
         _weaken(transaction, key, before.strength)
         return
-    held = transaction.locks.pop(key)
-    if held is not None:
-        held.participant.locks.release(key, transaction.id)
+    if transaction.locks.pop(key) is not None:
+        transaction.row_locks.restore(key)
 
 
 def _weaken(transaction: Transaction, key: bytes, strength: LockStrength) -> None:
     held = transaction.locks[key]
     if held.strength > strength:
-        held.participant.locks.downgrade(key, transaction.id, strength)
-        transaction.locks[key] = HeldLock(strength, held.version, held.participant, held.term)
+        transaction.locks[key] = HeldLock(strength, held.version)
+        transaction.row_locks.restore(key)

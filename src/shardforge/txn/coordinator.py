@@ -1,39 +1,39 @@
-"""The transaction coordinator of a node: begins, commits and ends transactions over all shards.
+"""The coordinator of a process's transactions: it begins, commits and ends them, over all shards.
 
-It holds no rule of its own: `transaction` reads and locks, `commit` decides, `resolver` finishes what a
-crash left, `garbage` collects what nobody can read any more. The names that SQL needs are all here.
+It holds no rule of its own: `transaction` reads and locks, and `commit` decides. The names that SQL needs are all here.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable, Mapping, Sequence
-from contextlib import suppress
-from itertools import count, islice
-from typing import Any, Protocol
+from collections.abc import Mapping, Sequence
+from typing import Final, Protocol
 
-from shardforge.errors import ConsensusError, QueryError, StorageError, disk_full
-from shardforge.ids import INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
+from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
+from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, ShardId, Timestamp, TxnId
 from shardforge.keys import meta_key
-from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import free_later, preemptible, yield_now
-from shardforge.shard.command import Clear, Outcome
-from shardforge.shard.descriptor import META_START
+from shardforge.scheduler.yielding import free_later
+from shardforge.shard.access import Access, Shard, ask_all
+from shardforge.shard.command import Clear
+from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START
 from shardforge.shard.files import ReadOnly
-from shardforge.shard.router import Router
-from shardforge.storage.damage import DamageError
+from shardforge.shard.leader.endings import finish_now
+from shardforge.shard.leader.leader import LOCKS_A_TURN
+from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.leader.messages import Describe, Finish, Order, ReadKeys
+from shardforge.shard.leader.waits import LockWaits
+from shardforge.shard.leader.watches import Watches
+from shardforge.shard.oracle.client import Oracle
+from shardforge.shard.reader import too_old
+from shardforge.shard.waiting import Tasks, ended
 from shardforge.storage.newest_cache import Entry
-from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.commit import CommitProcess
-from shardforge.txn.locks import LockStrength
-from shardforge.txn.participant import LargeRowError, Participant
-from shardforge.txn.reads import begun, read_settled, wait_for
+from shardforge.txn.records import SpentRecords
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
-from shardforge.txn.shards.fences import Fences
+from shardforge.txn.row_locks import followed
+from shardforge.txn.rows import Isolation, Locked, WaitPolicy
 from shardforge.txn.snapshots import Snapshots
-from shardforge.txn.transaction import LOCKS_A_TURN, Transaction
-from shardforge.txn.waits import LockWaits
+from shardforge.txn.transaction import Transaction
 from shardforge.txn.writes import WriteMemory
 
 __all__ = [
@@ -49,89 +49,33 @@ __all__ = [
 _DEFINITIONS = meta_key("catalog")[:-2]
 """The prefix of the keys of definitions, and of their names."""
 
-
-class Oracle(Protocol):
-    """Where timestamps come from; see `txn.oracle`."""
-
-    @property
-    def last(self) -> Timestamp:
-        """No timestamp above it has been given."""
-        ...
-
-    def try_next(self) -> Timestamp | None:
-        """A timestamp; None if `next` must be awaited."""
-        ...
-
-    async def next(self) -> Timestamp:
-        """A timestamp."""
-        ...
-
-    async def reserve(self, distance_us: int) -> Timestamp | None:
-        """Reserve a timestamp that the others come to `distance_us` later, or with `reach`."""
-        ...
-
-    def reach(self, reserved: Timestamp) -> None:
-        """Let all from now on be above it."""
-        ...
+FINISH_SECONDS: Final = 0.2
+"""How long the end of a small transaction waits for a leader to free its locks. The call goes on afterwards."""
 
 
-class ReadLease(Protocol):
-    """Whether strong reads may be answered here; see `txn.lease`."""
-
-    def held(self) -> bool:
-        """Whether they may now."""
-        ...
-
-    async def wait(self) -> None:
-        """Return when they may; raises when another node may lead."""
-        ...
-
-
-class CommitListener(Protocol):
-    """A listener for commits; see `txn.feed`."""
-
-    def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
-        """The keys are committed at the timestamp; told before their pending commits go."""
-        ...
-
-    def doubt(self, timestamp: Timestamp) -> None:
-        """Whether a commit at the timestamp happened is not known."""
-        ...
-
-
-class Garbage(Protocol):
-    """A listener for the versions that a commit made garbage; see `txn.garbage`."""
+class Member(Protocol):
+    """Whether the process may serve; see `Membership`."""
 
     @property
-    def began(self) -> Timestamp:
-        """Below it, `kept_from` holds only once the leader term has begun in every shard."""
-        ...
+    def start(self) -> int: ...
 
-    @property
-    def kept_from(self) -> Timestamp:
-        """No version that a reader from this timestamp on needs has been collected."""
-        ...
+    def check(self) -> None: ...
 
-    def superseded(self, transaction: Transaction, timestamp: Timestamp) -> None:
-        """The transaction's writes are applied at the timestamp."""
-        ...
+    def held(self) -> bool: ...
 
-    async def superseded_many(self, transaction: Transaction, timestamp: Timestamp) -> None:
-        """Note the versions that a large transaction has superseded."""
-        ...
+    async def wait(self) -> None: ...
 
 
 class Coordinator:
-    """Transactions of one node."""
+    """The transactions of one process."""
 
     def __init__(
         self,
-        node: NodeId,
-        router: Router[Participant],
+        access: Access,
         oracle: Oracle,
+        membership: Member,
         snapshots: Snapshots,
-        garbage: Garbage,
-        lease: ReadLease,
+        waits: LockWaits,
         *,
         asynchronous: bool = False,
         memory: WriteMemory | None = None,
@@ -140,36 +84,32 @@ class Coordinator:
 
         `memory`: of uncommitted writes; None where nothing is written.
         """
+        self.access = access
+        self.router = access.router
+        self.oracle = oracle
+        self.membership = membership
+        self.snapshots = snapshots
+        self.waits = waits
+        self.asynchronous = asynchronous
         self.memory = memory or WriteMemory(0)
-        self.full = ""
-        """Set while disks are so full that only deletes go on: which ones."""
         self.frozen: Mapping[ShardId, ReadOnly] = {}
         """Shards that are only read, because their files are damaged and nobody else has them."""
-        self.asynchronous = asynchronous
-        self._lease_held = lease.held
-        self._lease = lease
-        self.router = router
-        self.oracle = oracle
-        self.snapshots = snapshots
-        self.waits = LockWaits()
-        self.committing: set[TxnId] = set()
-        """Transactions whose commit is under way here: their intents are nobody else's business."""
-        self.streaming: set[TxnId] = set()
-        """The transactions with intents that do not commit yet (`streamed`)."""
-        self.committing_large: set[TxnId] = set()
-        """The transactions in `committing` whose commit takes a while."""
-        self.fences = Fences()
-        self.load_fences = Fences()
-        """These fences stop only loads, and transactions that are about to write intents before their commit."""
+        self.watches: Watches | None = None
+        """None where only the past is read."""
         self.active = 0
-        self.answered = oracle.last
-        """No client was told of a commit above it."""
-        self.feeds: list[CommitListener] = []
-        self._garbage = garbage
-        self._tasks: set[asyncio.Task[None]] = set()
-        # The oracle's bound is durable and grows with every start, so no id is ever given twice.
-        self._numbers = count(oracle.last + 1)
-        self._node_bits = node << 48
+        self.live: dict[TxnId, Transaction] = {}
+        """The transactions that some leader knows of, until their outcome is known."""
+        self.records = SpentRecords(access)
+        self.tasks = Tasks()
+        self._serves = membership.held
+        self._start_bits = membership.start << COUNTER_BITS
+        self._counter: int = oracle.last  # a meta shard that was salvaged may give a start number again
+
+    def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
+        """A new transaction. Costs nothing until it reads, locks or writes."""
+        self.active += 1
+        self._counter = (self._counter + 1) & ((1 << COUNTER_BITS) - 1)
+        return Transaction(self, TxnId(self._start_bits | self._counter), isolation, read_only=read_only)
 
     def begin_past(self, timestamp: Timestamp) -> Transaction:
         """A read-only transaction that sees what was committed at or before `timestamp`.
@@ -184,29 +124,17 @@ class Coordinator:
         """`timestamp`, if reading there is possible; `now` is a timestamp that was just given."""
         if timestamp > now:
             raise QueryError("cannot read as of a time in the future", "22023")
-        while self._garbage.kept_from <= timestamp < self._garbage.began and (
-            unknown := [one for one in self.router.shards if not one.term]
-        ):
-            await begun(unknown[0])
-        if timestamp < self._garbage.kept_from:
-            raise QueryError(
-                "snapshot too old",
-                "72000",
-                detail="Row versions of that time may have been removed.",
-                hint="They are kept for storage.gc_retention_sec.",
-            )
+        described = await self.access.ask_over([(KEY_SPACE_START, KEY_SPACE_END)], Describe())
+        if any(timestamp < description.collected for _, description in described):
+            raise too_old()
         return timestamp
 
-    def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
-        """A new transaction. Costs nothing until it reads, locks or writes."""
-        self.active += 1
-        number = TxnId(self._node_bits | (next(self._numbers) & 0xFFFF_FFFF_FFFF))
-        return Transaction(self, number, isolation, read_only=read_only)
+    # ---- what may be written ---------------------------------------------------------------------
 
     def check_room(self) -> None:
         """Raise StorageError 53100 when disks are so full that only deletes go on."""
-        if self.full:
-            raise disk_full(self.full)
+        if self.oracle.full:
+            raise disk_full(self.oracle.full)
 
     def check_thawed(self, key: bytes) -> None:
         """Raise StorageError when the key's shard is only read, or the catalog has lost definitions."""
@@ -218,7 +146,7 @@ class Coordinator:
                     hint="Save what is left with: shardforge salvage",
                 )
             return
-        shard = self.router.shard_of(key).replica.id
+        shard = self.router.shard_of(key).id
         if shard in self.frozen:
             raise StorageError(
                 f"cannot write to shard {shard}: its files are damaged, and no other node has it",
@@ -226,168 +154,110 @@ class Coordinator:
                 hint="Save what is left with: shardforge salvage",
             )
 
-    def newest_now(self, key: bytes) -> Entry | None:
-        """The newest committed version, if that is known without waiting; see `read_latest`."""
-        participant = self.router.shard_of(key)
-        if key in participant.pending.by_key or not participant.replica.led_term:
-            return None
-        if not self._lease_held():
-            return None
-        try:
-            return participant.newest(key)
-        except (DamageError, LargeRowError):  # who may wait can have it from another node, or in its time
-            return None
-
-    def newest_timestamp(self) -> Timestamp:
-        """A timestamp at which the newest committed versions are seen in this moment; 0 if that is not known."""
-        return self.oracle.last if self._lease_held() else Timestamp(0)
-
-    async def fetch(self, keys: Iterable[bytes]) -> None:
-        """Have the newest versions of many keys at hand, for locking them; see `Participant.fetch`."""
-        shards: dict[Participant, list[bytes]] = {}
-        for key in keys:
-            shards.setdefault(self.router.shard_of(key), []).append(key)
-        for participant, wanted in shards.items():
-            if participant.remote is None:
-                with suppress(DamageError):  # whoever asks for that key alone can wait for another node
-                    participant.fetch(wanted)
-            elif participant.term:
-                await participant.remote.fetch(wanted)
-
-    async def read_latest(self, key: bytes) -> bytes | None:
-        """The newest committed value: a strong read of one key, which needs no timestamp."""
-        found = self.newest_now(key)
-        if found is None:
-            await self._lease.wait()
-            return await read_settled(self.router, key, INFINITY)
-        return found[1]
+    # ---- reads without a timestamp ---------------------------------------------------------------
 
     def serves(self) -> bool:
-        """Whether no other node can have begun to serve, as is known now; see `wait_serving`."""
-        return self._lease_held()
+        """Whether nobody can have declared this process dead, so that it knows every definition in force."""
+        return self._serves()
 
     async def wait_serving(self) -> None:
-        """Return when this node is known to be the one that serves. Raises ConsensusError 57P03 when it may not be."""
-        await self._lease.wait()
+        """Return when it `serves`. Raises 57P01, 57P03."""
+        await self.membership.wait()
 
-    async def commit(self, transaction: Transaction) -> None:
-        """Commit what the transaction wrote; it is finished in any case."""
-        if self.fences.up:
-            try:
-                await self.fences.passed(transaction.writes.values)
-            except BaseException:
-                transaction.undecided = False
-                self.abandon(transaction)
-                raise
-        self.committing.add(transaction.id)
-        process = CommitProcess(self, transaction)
-        if process.large:
-            self.committing_large.add(transaction.id)
-        await (preemptible(process.run()) if process.large else process.run())
+    def newest_now(self, key: bytes) -> Entry | None:
+        """The newest committed version, if that is known without waiting."""
+        leader = self.router.shard_of(key).leader
+        return leader.newest_now(key) if leader is not None and self._serves() else None
 
-    def alive(self, txn: TxnId) -> bool:
-        """Whether the transaction's intents are this coordinator's business."""
-        return txn in self.committing or txn in self.streaming
+    def newest_timestamp(self) -> Timestamp:
+        """A timestamp above every version and every mark's floor in the shards led here, at this moment; or 0."""
+        return Timestamp(self.oracle.last + 1 if self._serves() else 0)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run what ends a commit in the background."""
-        task = asyncio.create_task(preemptible(work))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+    async def newest(self, key: bytes) -> Entry:
+        """The newest committed version: a strong read of one key, which needs no timestamp (rule R2)."""
+        found = self.newest_now(key)
+        if found is not None:
+            return found
+        answer = await self.access.ask_at(key, ReadKeys((key,), INFINITY))
+        if not self._serves():
+            await self.membership.wait()
+        newest: Entry = answer.versions[0]
+        return newest
 
-    def committed(self, transaction: Transaction, timestamp: Timestamp) -> None:
-        """The writes are applied: versions below them are garbage once nobody reads them."""
-        self.tell(transaction.writes.values, timestamp)
-        self._garbage.superseded(transaction, timestamp)
-
-    def tell(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
-        """The keys are committed: those who follow commits hear of it before their pending commits go."""
-        for feed in self.feeds:
-            feed.note(keys, timestamp)
-
-    def doubt(self, timestamp: Timestamp) -> None:
-        """A commit may have happened at the timestamp, or not."""
-        for feed in self.feeds:
-            feed.doubt(timestamp)
+    async def read_latest(self, key: bytes) -> bytes | None:
+        """The value of `newest`."""
+        return (await self.newest(key))[1]
 
     async def clear(self, spans: Sequence[tuple[bytes, bytes]], horizon: Timestamp) -> None:
-        """Remove the keys of spans that nobody reads or writes any more, once the last commit there is resolved.
-
-        Other nodes may still read them below `horizon`, and then are told that they cannot.
+        """Remove the keys of spans that nobody reads or writes any more. Stale reads below `horizon` are refused.
 
         Raises: ConsensusError 57P03 when a shard is lost on the way; what was removed stays so.
         """
-        generation = 0
-        while generation != self.router.generation:  # a shard that was split meanwhile is asked again
-            generation = self.router.generation
-            parts: dict[Participant, list[tuple[bytes, bytes]]] = {}
+        while spans:
+            parts: dict[Shard, list[tuple[bytes, bytes]]] = {}
             for start, end in spans:
-                for participant, low, high in self.router.shards_of(start, end):
-                    while commits := participant.pending.visible_in(low, high, INFINITY):
-                        await wait_for(commits[0])
-                    parts.setdefault(participant, []).append((low, high))
-            for participant, cleared in parts.items():
-                if await participant.ordered(Clear(cleared, horizon)) is not Outcome.APPLIED:
-                    raise ConsensusError(f"shard {participant.replica.id} is not led here any more")
+                for shard, low, high in self.router.shards_of(start, end):
+                    parts.setdefault(shard, []).append((low, high))
+            answers = await ask_all([(shard, Order(Clear(some, horizon))) for shard, some in parts.items()])
+            spans = [span for some, done in zip(parts.values(), answers, strict=True) if done is None for span in some]
 
-    def finish(self, transaction: Transaction) -> None:
-        """Release the transaction's locks and its snapshot."""
+    # ---- the end of a transaction ----------------------------------------------------------------
+
+    def commit(self, transaction: Transaction) -> asyncio.Future[DatabaseError | None]:
+        """Commit what the transaction wrote; the error for its client, if any. It is finished in any case."""
+        process = CommitProcess(self, transaction)
+        process.begin()
+        return process.answer
+
+    def forget(self, transaction: Transaction) -> None:
+        """Let go of what this process holds for a transaction. No roll call hears of it from now on."""
+        if transaction.forgotten:
+            return
+        transaction.forgotten = True
         self.active -= 1
+        self.live.pop(transaction.id, None)
+        transaction.row_locks.close()
         transaction.writes.forget()
-        if transaction.streamed is not None:
-            self.streaming.discard(transaction.id)
-            for participant in transaction.streamed.terms:
-                participant.streams.discard(transaction.id)
-        self.committing.discard(transaction.id)
-        self.committing_large.discard(transaction.id)
         if transaction.snapshot:
             self.snapshots.unpin(transaction.snapshot)
             transaction.snapshot = Timestamp(0)
-        locks = transaction.locks
-        if len(locks) > LOCKS_A_TURN:
-            transaction.locks = KeyTable()
-            transaction.unlocking = self.spawn(_released(locks, transaction.id))
-        elif locks:
-            txn = transaction.id
-            transaction.locks = KeyTable()
-            for key, held in locks.items():
-                held.participant.locks.release(key, txn)
         if transaction.lock_log:
             free_later(transaction.lock_log)
         if transaction.reads is not None:
             free_later(transaction.reads.spans)
 
-    def abandon(self, transaction: Transaction) -> None:
-        """The transaction is not committed, and cannot be any more: the same, and its intents are taken back."""
-        if transaction.streamed is None:
-            self.finish(transaction)
-        else:
-            _ = self.spawn(self._take_back(transaction, transaction.streamed))
+    async def finish(
+        self, transaction: Transaction, timestamp: Timestamp, *, ahead: bool = False, checked: bool = False
+    ) -> None:
+        """End a transaction in all its shards; the timestamp 0 aborts it.
 
-    async def _take_back(self, transaction: Transaction, streamed: Streamed) -> None:
-        try:
-            await streamed.take_back(self, transaction)
-            await self._unlock(transaction)
-        finally:
-            self.finish(transaction)
+        `checked`: it wrote nothing, and 40001 is raised unless its locks have stood until now (rule R3).
+        """
+        txn, locks = transaction.id, transaction.row_locks
+        self.forget(transaction)
+        left: dict[Shard, Timestamp] = {}
+        for shard, roll in locks.present().items():
+            leader = shard.leader
+            here = leader is not None and leader.open and not ahead and not locks.abandoned
+            if leader is not None and here and checked:
+                here = leader.lease.held() and leader.stands(txn, roll)
+            if leader is None or not here or not finish_now(leader, txn, timestamp):
+                left[shard] = roll if checked else INFINITY
+        if not left:
+            return
+        task = self.tasks.spawn(self._finish_by_calls(left, txn, timestamp, ahead, locks.abandoned))
+        large = transaction.streamed is not None or len(locks.held) > LOCKS_A_TURN
+        await ended(task, None if checked or large else FINISH_SECONDS)
+        if checked:
+            task.result()
 
-    async def end_large(self, transaction: Transaction, timestamp: Timestamp) -> None:
-        """Finish a large commit, yielding: note its garbage, and release its locks."""
-        await self._garbage.superseded_many(transaction, timestamp)
-        await self._unlock(transaction)
-        self.finish(transaction)
-
-    async def _unlock(self, transaction: Transaction) -> None:
-        """Release its locks, letting others run."""
-        locks, transaction.locks = transaction.locks, KeyTable()
-        await _released(locks, transaction.id)
-
-
-async def _released(locks: KeyTable[HeldLock], txn: TxnId) -> None:
-    """Release locks, letting others run."""
-    left = iter(locks.items())
-    while portion := list(islice(left, LOCKS_A_TURN)):
-        for key, held in portion:
-            held.participant.locks.release(key, txn)
-        await yield_now()
+    async def _finish_by_calls(
+        self, left: dict[Shard, Timestamp], txn: TxnId, timestamp: Timestamp, ahead: bool, abandoned: bool
+    ) -> None:
+        """A leader that is not reached finds out by itself (`shard.leader.orphans`)."""
+        while left:
+            answers = await ask_all(
+                [(shard, Finish(txn, timestamp, roll, ahead, abandoned)) for shard, roll in left.items()]
+            )
+            moved = {shard: roll for (shard, roll), done in zip(left.items(), answers, strict=True) if done is None}
+            left = followed(self.router, moved)

@@ -1,42 +1,155 @@
-"""Deadlocks: cycles of the waits-for graph, looked for at the moment a wait begins.
+"""The search for deadlocks that span processes. `shard.leader.waits` breaks those of one node at once.
 
-A new cycle contains the wait that closed it: waits only end otherwise, and a request that goes to the head
-of a queue already held the row. So one search from the new waiter finds every deadlock at once, with no
-timeout to tune. The graph is given as a function; whose turn it is, is the lock table's business.
-PURE.
+A process searches from all waits that have lasted there for `SEARCH_SECONDS`, so a thousand waiters cost the messages
+of one. It asks each blocker's own process where that one waits, and then the process there. Its answers are from
+different moments, so a cycle counts only if a second look finds the same numbered waits.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import asyncio
+import logging
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
-from shardforge.ids import TxnId
+from shardforge.errors import DatabaseError
+from shardforge.ids import TxnId, node_of_session, start_of
+from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.calls import NOTHING, Method
+from shardforge.shard.leader.deadlock import Edge, choose_victim, find_cycle
+from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.membership import Membership
 
-_COUNTER_MASK = (1 << 48) - 1
+SEARCH_SECONDS: Final = 0.05
+ROUNDS_TO_REPEAT: Final = 20
+"""After so many rounds old waits are searched again, since a process may not have answered."""
+_WAITERS_PER_SLICE: Final = 64
 
-
-def find_cycle(start: TxnId, waits_for: Callable[[TxnId], Iterable[TxnId]]) -> list[TxnId]:
-    """The transactions of a cycle through `start`, in waiting order beginning with it; [] if none."""
-    path = [start]
-    pending = [iter(waits_for(start))]
-    seen = {start}
-    while pending:
-        follower = next(pending[-1], None)
-        if follower is None:
-            pending.pop()
-            path.pop()
-        elif follower == start:
-            return path
-        elif follower not in seen:
-            seen.add(follower)
-            path.append(follower)
-            pending.append(iter(waits_for(follower)))
-    return []
+log = logging.getLogger("shardforge.txn")
 
 
-def choose_victim(cycle: Sequence[TxnId]) -> TxnId:
-    """The youngest transaction: the one with the least work to lose, and never the same one for ever.
+class Found(NamedTuple):
+    """The waits that one process reaches from some waiters, and whom to ask next about which waiter."""
 
-    Ages of different nodes are compared by their counters; any total order would be sound.
-    """
-    return max(cycle, key=lambda txn: (txn & _COUNTER_MASK, txn))
+    edges: list[Edge]
+    onward: list[tuple[int, TxnId]]
+
+
+FOLLOW: Final = Method("deadlock.follow", list[TxnId], Found, seconds=0.5)
+RESOLVE: Final = Method("deadlock.resolve", tuple[Edge, list[TxnId]], NOTHING, seconds=0.5)
+
+
+class DeadlockSearch:
+    """One process's searches, and its answers to those of others."""
+
+    def __init__(self, coordinator: Coordinator, membership: Membership) -> None:
+        self._live = coordinator.live
+        self._waits = coordinator.waits
+        self._membership = membership
+        membership.answer(FOLLOW, self._on_follow)
+        membership.answer(RESOLVE, self._on_resolve)
+
+    async def run(self) -> None:
+        """Search while anybody waits here."""
+        waits, searched, rounds = self._waits, 0, 0
+        while True:
+            if not waits:
+                waits.begun.clear()
+                await waits.begun.wait()
+            last = waits.last_number
+            await asyncio.sleep(SEARCH_SECONDS)
+            rounds += 1
+            first = searched if rounds % ROUNDS_TO_REPEAT else 0
+            await self.search([wait.txn for number, wait in waits.numbered.items() if first < number <= last])
+            searched = last
+
+    async def search(self, waiters: list[TxnId]) -> bool:
+        """Break the deadlocks that keep transactions waiting, and return whether a cycle has ended.
+
+        Each of them waits in this process, or belongs to it.
+        """
+        if not waiters or len(self._membership.roster) == 1:
+            return False
+        broken = False
+        graph: dict[TxnId, list[Edge]] = {}
+        places: dict[int, int] = {}  # the process of each edge, by the edge's identity
+        for start, edge in await self._explore(waiters):
+            graph.setdefault(edge.waiter, []).append(edge)
+            places[id(edge)] = start
+        while cycle := find_cycle(waiters, lambda waiter: graph.get(waiter, ())):
+            ended = await self._changed([(places[id(edge)], edge) for edge in cycle])
+            if ended is None:
+                ended = choose_victim(cycle)
+                try:
+                    await self._membership.call(places[id(ended)], RESOLVE, (ended, [edge.waiter for edge in cycle]))
+                except DatabaseError as error:
+                    log.debug("a deadlock is left to the next search: %s", error)
+                    return False
+            graph[ended.waiter].remove(ended)
+            broken = True
+        return broken
+
+    async def _explore(self, waiters: list[TxnId]) -> list[tuple[int, Edge]]:
+        """All waits that can be reached, each with its process."""
+        edges: dict[tuple[int, TxnId, int], tuple[int, Edge]] = {}
+        questions = [(self._membership.start, waiter) for waiter in waiters]
+        asked: set[tuple[int, TxnId]] = set()
+        while questions:
+            asked.update(questions)
+            answers = await self._ask(questions)
+            for start, found in answers.items():
+                edges.update({(start, edge.waiter, edge.number): (start, edge) for edge in found.edges})
+            questions = [one for found in answers.values() for one in found.onward if one not in asked]
+        return list(edges.values())
+
+    async def _changed(self, cycle: list[tuple[int, Edge]]) -> Edge | None:
+        """Look at a cycle again, and return an edge that is not there any more."""
+        answers = await self._ask((start, edge.waiter) for start, edge in cycle)
+        now = {(start, e.waiter, e.number): e.blockers for start, found in answers.items() for e in found.edges}
+        for (start, edge), (_, following) in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
+            if following.waiter not in now.get((start, edge.waiter, edge.number), ()):
+                return edge
+        return None
+
+    async def _ask(self, questions: Iterable[tuple[int, TxnId]]) -> dict[int, Found]:
+        waiters: dict[int, list[TxnId]] = {}
+        for start, waiter in questions:
+            waiters.setdefault(start, []).append(waiter)
+        return dict(zip(waiters, await asyncio.gather(*map(self._follow_at, waiters, waiters.values())), strict=True))
+
+    async def _follow_at(self, start: int, waiters: list[TxnId]) -> Found:
+        try:
+            return await self._membership.call(start, FOLLOW, waiters)
+        except DatabaseError:
+            return Found([], [])
+
+    async def _on_follow(self, _sender: int, waiters: list[TxnId]) -> Found:
+        found, reached = Found([], []), list(dict.fromkeys(waiters))
+        seen = set(reached)
+        blockers: dict[TxnId, None] = {}
+        for count, waiter in enumerate(reached, 1):
+            found.onward.extend((start, waiter) for start in self.places_of(waiter))
+            for edge in self._waits.edges(waiter):
+                found.edges.append(edge)
+                blockers.update(dict.fromkeys(edge.blockers))
+                reached += [blocker for blocker in edge.blockers if blocker not in seen]
+                seen.update(edge.blockers)
+            if not count % _WAITERS_PER_SLICE:
+                await yield_now()
+        for blocker in blockers:
+            homes = self._starts_at(node_of_session(-blocker)) if blocker < 0 else [start_of(blocker)]
+            found.onward.extend((start, blocker) for start in homes if start != self._membership.start)
+        return found
+
+    def places_of(self, txn: TxnId) -> list[int]:
+        """The processes in which a transaction of this process has asked for a lock that it does not have yet."""
+        if txn in self._waits.away:
+            return list(self._membership.roster)
+        transaction = self._live.get(txn)
+        return self._starts_at(transaction.waits_at) if transaction is not None and transaction.waits_at else []
+
+    def _starts_at(self, node: int) -> list[int]:
+        return [start for start, other in self._membership.roster.items() if other == node]
+
+    async def _on_resolve(self, _sender: int, deadlock: tuple[Edge, list[TxnId]]) -> None:
+        self._waits.resolve(*deadlock)

@@ -2,38 +2,31 @@
 
     hold versions from T on  ->  every commit at or below T is applied  ->  pages of pairs, in key order
 
-After the second step nothing hides what T sees: no pending commit, no intent. So a page is a plain walk over stored
-versions, wherever the shard is led, and whichever node serves by then. Reading is refused when no hold covers it
+After the second step nothing hides what T sees: no mark, no intent. So a page is a plain walk over stored
+versions, wherever the shard is led, and whichever node is asked. Reading is refused when no hold covers it
 (`txn.holds`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import aclosing
-from itertools import islice
 from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
-from shardforge.ports import Clock
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.descriptor import KEY_SPACE_END
-from shardforge.shard.remote.replica import StaleSpanError
+from shardforge.shard.access import Shard
+from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
+from shardforge.shard.leader.messages import Close, Describe, MovedError
+from shardforge.shard.leader.stored import Portion, ReadPortion
 from shardforge.storage import mvcc
-from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import EngineClosedError, Pair
+from shardforge.storage.engine import Pair
 from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.holds import Holds
-from shardforge.txn.participant import Participant
-from shardforge.txn.reads import begun, moved, wait_for
+from shardforge.txn.holds import Holds, keeps
 
 PAIRS_A_TURN: Final = 1000
 """About a millisecond of the event loop."""
-_POLL_SECONDS: Final = 0.005
-_PAIRS_MIN: Final = 1
-"""Read first, as rows may be very large."""
-_PORTION_BYTES: Final = 1 << 20
+_EVERYTHING: Final = ((KEY_SPACE_START, KEY_SPACE_END),)
 LOOK_BYTES: Final = 32 << 20
 """A page ends after so much was looked at, so that it comes in time also where little has changed."""
 
@@ -59,45 +52,19 @@ class Page(NamedTuple):
 class History:
     """The history of a running store."""
 
-    def __init__(self, coordinator: Coordinator, holds: Holds, clock: Clock) -> None:
+    def __init__(self, coordinator: Coordinator, holds: Holds) -> None:
         self._coordinator = coordinator
         self._holds = holds
-        self._clock = clock
         self._applied = Timestamp(0)
         """Every commit at or below it is in the engines."""
+        self._sizes: list[tuple[Shard, int]] = []
+        """The bytes of each shard when they were last asked for, by which progress is told."""
 
-    async def hold(self, name: str, seconds: float) -> Timestamp:
-        """Keep all versions from now on, for so long at first; the timestamp of that moment."""
-        coordinator = self._coordinator
-        now = await coordinator.oracle.next()
-        coordinator.snapshots.pin(now)  # until the hold is there
-        try:
-            await self._holds.put(coordinator, name, now, seconds, versions=True)
-        finally:
-            coordinator.snapshots.unpin(now)
-        return now
-
-    async def change_hold(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
-        """Let a hold last so long from now on, and keep less. Raises QueryError 55000 when that is gone already."""
-        holds = self._holds
-        if not (holds.keeps_versions(timestamp) or (not versions and holds.keeps_deletions(timestamp))):
-            raise QueryError(
-                "what was kept for the backup is not kept any more",
-                "55000",
-                hint="It was not heard of for too long. Begin another one.",
-            )
-        await holds.put(self._coordinator, name, timestamp, seconds, versions=versions)
-
-    async def release(self, name: str) -> None:
-        """End a hold."""
-        await self._holds.remove(self._coordinator, name)
-
-    @property
-    def size_bytes(self) -> int:
+    async def size_bytes(self) -> int:
         """About how much all shards hold."""
-        return sum(participant.replica.size_bytes for participant in self._coordinator.router.shards)
-
-    # ---- reading ---------------------------------------------------------------------------------
+        answers = await self._coordinator.access.ask_over(_EVERYTHING, Describe())
+        self._sizes = [(shard, described.size_bytes) for shard, described in answers]
+        return sum(size for _, size in self._sizes)
 
     async def page(self, wanted: Wanted, cursor: bytes, bytes_max: int) -> Page:
         """Some of the versions that are wanted, in the order of their keys.
@@ -105,99 +72,69 @@ class History:
         Raises: QueryError 55000 when some of them may be gone.
         """
         after, since, until = wanted
-        holds = self._holds
-        if not (holds.keeps_versions(since) and (not after or holds.keeps_deletions(after))):
-            raise QueryError("the versions of that time are not kept any more", "55000")
-        await self._coordinator.wait_serving()  # a node that does not know that it lost its place has an old state
-        await self._apply(until)
         place = Place.of(cursor)
+        await self._apply(until)
         found: list[Pair] = []
-        size, looked_at, pairs_max = 0, 0, _PAIRS_MIN
+        size = looked_at = 0
         while place.key < KEY_SPACE_END and size < bytes_max and looked_at < LOOK_BYTES:
             try:
-                pairs, following, deleted = await self._portion(place, pairs_max)
-            except StaleSpanError:
-                await moved(self._coordinator.router.shard_of(place.key))
-                continue
-            except DamageError as damage:
-                await self._coordinator.router.shard_of(place.key).replaced(damage)
-                continue
-            except EngineClosedError:  # the shard is led by another node by now
-                await self._clock.sleep(_POLL_SECONDS)
+                pairs, following, deleted = await self._portion(place, with_deletions=after > 0)
+            except MovedError:
                 continue
             chosen = [] if after == since else mvcc.newest_pairs(pairs, after, since, place.dealt_with(since))
             if since < until:
                 chosen = sorted(chosen + mvcc.all_pairs(pairs, since, until))
-            if after and deleted:
+            if deleted:
                 chosen = sorted(chosen + mvcc.deletions(deleted, after, until))
             found += chosen
             read = _size(pairs)
             looked_at += read
             size += read if len(chosen) == len(pairs) else _size(chosen)
-            pairs_max = min(PAIRS_A_TURN, 8 * pairs_max, max(1, len(pairs) * _PORTION_BYTES // (read + 1)))
             place = following
             await yield_now()
+        holds = await self._holds.rows()  # afterwards, since another process may end a hold at any time
+        if not keeps(holds, since, versions=True) or (after and not keeps(holds, after, versions=False)):
+            raise QueryError("the versions of that time are not kept any more", "55000")
         if place.key >= KEY_SPACE_END:
             return Page(found, b"", 1.0)
         return Page(found, place.cursor, self._passed(place))
 
     def _passed(self, place: Place) -> float:
         before = total = 0.0
-        for participant in self._coordinator.router.shards:
-            size, span = participant.replica.size_bytes, participant.descriptor.span
+        for shard, size in self._sizes:
+            span = shard.descriptor.span
             total += size
             if span.end <= place.key:
                 before += size
             elif span.start < place.key:
-                here = participant.remote is None and participant.term
-                before += size * (participant.replica.engine.share_before(place.engine_key) if here else 0.5)
+                replica = self._coordinator.access.host.find(shard.id)
+                here = replica.engine if replica is not None and replica.is_whole else None
+                before += size * (0.5 if here is None else here.share_before(place.engine_key))
         return before / (total or 1)
 
-    async def _portion(self, place: Place, pairs_max: int) -> tuple[Sequence[Pair], Place, Sequence[Pair]]:
+    async def _portion(self, place: Place, *, with_deletions: bool) -> tuple[Sequence[Pair], Place, Sequence[Pair]]:
         """Stored versions from a place on, the place behind them, and what is remembered of deletions between."""
-        participant = self._coordinator.router.shard_of(place.key)
-        while not participant.term:
-            await begun(participant)
-            participant = self._coordinator.router.shard_of(place.key)
-        start, end = participant.descriptor.span.start, participant.descriptor.span.end
-        pairs = await pairs_in(participant, place.engine_key, mvcc.history_span(start, end)[1], pairs_max)
-        following = Place(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if len(pairs) == pairs_max else Place(end)
-        if pairs and not (start <= mvcc.key_of(pairs[0][0]) and mvcc.key_of(pairs[-1][0]) < end):
-            pairs = [pair for pair in pairs if start <= mvcc.key_of(pair[0]) < end]
+        shard = self._coordinator.router.shard_of(place.key)
+        end = shard.descriptor.span.end
+        found: Portion = await shard.ask(ReadPortion(place.engine_key, Place(end).engine_key, PAIRS_A_TURN))
+        pairs = found.pairs
+        following = Place(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if found.more else Place(end)
         deleted: list[Pair] = []
-        low, high = mvcc.deletions_span(place.key, following.key if following.version else end)
-        while low < high and (more := await pairs_in(participant, low, high, PAIRS_A_TURN)):
-            deleted += more
+        low, high = mvcc.deletions_span(place.key, following.key)
+        while with_deletions and low < high:
+            found = await shard.ask(ReadPortion(low, high, PAIRS_A_TURN))
+            deleted += found.pairs
+            low = deleted[-1][0] + b"\x00" if found.more else high
             await yield_now()
-            low = more[-1][0] + b"\x00"
         return pairs, following, deleted
 
     async def _apply(self, until: Timestamp) -> None:
-        """Return when every commit at or below a timestamp, which was given before, is in the engines."""
-        router = self._coordinator.router
-        while until > self._applied:
-            generation, shards = router.generation, list(router.shards)
-            terms = [participant.term for participant in shards]
-            for participant in shards:
-                if participant.term:
-                    await self._settled(participant, until)
-                else:
-                    await begun(participant)
-            # Where leadership changed meanwhile, pending commits went with it, and what they stand for may be found
-            # again.
-            if all(terms) and generation == router.generation and terms == [one.term for one in shards]:
-                self._applied = until
-
-    async def _settled(self, participant: Participant, until: Timestamp) -> None:
-        """Return when no pending commit of a shard stands for a commit at or below a timestamp."""
-        commits = participant.pending.commits
-        for txn, commit in list(commits.items()):
-            if commit.stranded:
-                await wait_for(commit)  # raises
-            # One without a timestamp may have been given it already.
-            while txn in commits and not commit.timestamp > until:
-                await self._clock.sleep(_POLL_SECONDS)
-                commit = commits.get(txn, commit)
+        """Return when every commit at or below a timestamp is in the engines of all present and future leaders."""
+        if until > self._applied:
+            until = min(until, await self._coordinator.oracle.next())  # a client names it, and leaders believe it
+            await self._coordinator.access.ask_over(_EVERYTHING, Close(until, wait=True))
+            await self.size_bytes()
+            self._applied = max(self._applied, until)
 
 
 class Place(NamedTuple):
@@ -233,13 +170,3 @@ class Place(NamedTuple):
 
 def _size(pairs: Sequence[Pair]) -> int:
     return sum([len(key) + len(value) for key, value in pairs])
-
-
-async def pairs_in(participant: Participant, start: bytes, end: bytes, pairs_max: int) -> Sequence[Pair]:
-    """The first pairs of an engine's span, wherever the shard is led; fewer than `pairs_max`: all."""
-    if participant.remote is None:
-        return list(islice(participant.replica.engine.scan(start, end), pairs_max))
-    async with aclosing(participant.remote.pages(start, end, pairs_max)) as pages:
-        async for page in pages:
-            return page
-    return []

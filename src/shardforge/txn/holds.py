@@ -1,6 +1,7 @@
 """Backups keep versions from the garbage collector by holds.
 
-Each hold is a row of the meta shard, so it outlives the leading node.
+Each hold is a row of the meta shard, where the controller reads it for the horizon of garbage collection. Any process
+may change the rows, so none keeps a copy of them.
 
     s hold <name>    since when something is kept, until when, and what
 
@@ -8,135 +9,142 @@ A hold of *versions* keeps all that readers from its timestamp on need, and the 
 meanwhile. A hold of *deletions* costs almost nothing: old versions go, and only the keys of deleted rows are remembered
 (`t` in `storage.mvcc`). So a backup can bring what has changed since the last one, however long ago that was.
 
-A hold that nobody renews ends at its time. It ends by a commit that removes its row, never by a clock alone: a node
-with another clock that serves next must not take it for valid again.
+A hold that nobody renews ends at its time. It ends by a commit that removes its row, never by a clock alone: the next
+controller, which has another clock, must not take it for valid again.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final
 
 import msgspec
 
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.keys import meta_key, prefix_end
 from shardforge.ports import Clock
+from shardforge.shard.oracle.horizon import HOLDS_START, Hold, decode_hold
 from shardforge.storage import mvcc
-from shardforge.storage.engine import Reader
-from shardforge.txn.locks import LockStrength
-from shardforge.txn.rows import Isolation, WaitPolicy
+from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
+from shardforge.txn.internal import transact
 
-if TYPE_CHECKING:
-    from shardforge.txn.coordinator import Coordinator
-
-HOLDS_START: Final = meta_key("hold")
 LOOK_SECONDS: Final = 5.0
-"""How often expired holds are looked for."""
+"""How often the controller looks for holds that have expired or ended."""
+_HOLDS_END: Final = prefix_end(HOLDS_START)
+_CHANGE_LOCK: Final = meta_key("changing holds")
+"""Each change locks this key, so that no hold ends while another one takes over what it has kept."""
 
 log = logging.getLogger("shardforge.garbage")
 
-
-class Hold(msgspec.Struct, frozen=True, array_like=True):
-    """A hold says which versions are kept, and until when."""
-
-    timestamp: Timestamp
-    expires_us: int
-    """The hold's end, by the wall clock of the leading node."""
-    versions: bool
-    """All versions; else only which rows were deleted."""
-
-
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Hold).decode
+Rows = dict[str, Hold]
 
 
 class Holds:
-    """The holds that are in force."""
+    """The holds of the cluster."""
 
-    def __init__(self, meta: Reader, clock: Clock) -> None:
-        """`meta`: the meta shard's engine."""
+    def __init__(self, coordinator: Coordinator, clock: Clock) -> None:
+        self._coordinator = coordinator
         self._clock = clock
-        self.rows: dict[str, Hold] = {}
         self.ended: list[Callable[[], None]] = []
-        """Called when one has ended or moved on: something may be removed that was kept."""
-        for key, _, value in mvcc.scan(meta, HOLDS_START, prefix_end(HOLDS_START), INFINITY):
-            self.rows[_name_of(key)] = _decode(value)
+        """These are called when `oldest` has a later answer. Only the controller notices other processes' changes."""
+        self._answered = INFINITY
 
-    def oldest(self, otherwise: Timestamp) -> Timestamp:
+    async def rows(self) -> Rows:
+        """The holds that are in force, by their names."""
+        return await transact(self._coordinator, _read)
+
+    async def oldest(self, otherwise: Timestamp) -> Timestamp:
         """Versions that readers from here on need are kept."""
-        return min((hold.timestamp for hold in self.rows.values() if hold.versions), default=otherwise)
+        oldest = _oldest((await self.rows()).values())
+        self._answered = min(self._answered, oldest)
+        return otherwise if oldest == INFINITY else oldest
 
-    @property
-    def deletions_since(self) -> Timestamp:
-        """Keys of rows deleted after it are remembered; 0: of none."""
-        return min((hold.timestamp for hold in self.rows.values() if not hold.versions), default=Timestamp(0))
+    async def begin(self, name: str, seconds: float) -> Timestamp:
+        """Keep all versions for so long; return the timestamp from which on they are kept."""
+        await self._change(name, lambda _, now: Hold(now, self._expiry(seconds), versions=True))
+        return await self._coordinator.oracle.next()  # whoever removes something later than this has seen the row
 
-    def keeps_versions(self, timestamp: Timestamp) -> bool:
-        """Whether all that readers from a timestamp on need is there."""
-        return any(hold.versions and hold.timestamp <= timestamp for hold in self.rows.values())
+    async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
+        """Let a hold last so long from now on, and keep less. Raises QueryError 55000 when that is gone already."""
 
-    def keeps_deletions(self, timestamp: Timestamp) -> bool:
-        """Whether it is known which rows were deleted after a timestamp."""
-        return any(hold.timestamp <= timestamp for hold in self.rows.values())
+        def renewed(rows: Rows, _: Timestamp) -> Hold:
+            if not keeps(rows, timestamp, versions=versions):
+                hint = "It was not heard of for too long. Begin another one."
+                raise QueryError("what was kept for the backup is not kept any more", "55000", hint=hint)
+            return Hold(timestamp, self._expiry(seconds), versions)
 
-    async def put(
-        self, coordinator: Coordinator, name: str, timestamp: Timestamp, seconds: float, *, versions: bool
-    ) -> None:
-        """Have a hold of that name, or change it. The caller knows that what it asks for is still there."""
-        before = self.rows.get(name)
-        hold = Hold(timestamp, self._clock.wall_us() + int(seconds * 1e6), versions)
-        guard = f"{name}\0"  # in force before the row is, and as long as the row may still be the old one
-        self.rows[guard] = hold
-        try:
-            await _write(coordinator, name, hold)
-            self.rows[name] = hold
-        finally:
-            self.rows.pop(guard, None)
-        if before is not None and (before.timestamp, before.versions) != (timestamp, versions):
-            self._tell()
+        await self._change(name, renewed)
 
-    async def remove(self, coordinator: Coordinator, name: str) -> None:
+    async def release(self, name: str) -> None:
         """End a hold, if it is there."""
-        if name in self.rows:
-            await _write(coordinator, name, None)
-            self.rows.pop(name, None)
-            self._tell()
+        await self._change(name, lambda *_: None)
 
-    def _tell(self) -> None:
-        for listener in self.ended:
-            listener()
-
-    async def run(self, coordinator: Coordinator) -> None:
-        """End what nobody renews, until cancelled."""
+    async def run(self) -> None:
+        """At the controller: end the holds that nobody renews, until cancelled."""
         while True:
             await self._clock.sleep(LOOK_SECONDS)
-            now = self._clock.wall_us()
-            for name, hold in list(self.rows.items()):
-                if hold.expires_us < now and "\0" not in name:
-                    log.warning("the hold of old versions for backup %s has expired", name)
-                    try:
-                        await self.remove(coordinator, name)
-                    except DatabaseError as error:
-                        log.debug("it stays for now: %s", error)
+            leader = self._coordinator.router.shard_of(HOLDS_START).leader
+            if leader is None:
+                continue
+            try:  # a transaction would draw timestamps in an idle cluster
+                stored = mvcc.scan(leader.replica.engine, HOLDS_START, _HOLDS_END, INFINITY)
+                rows = {_name_of(key): decode_hold(value) for key, _, value in stored}
+                self._notice(rows)
+                for name, hold in rows.items():
+                    if hold.expires_us < self._clock.wall_us():
+                        log.warning("the hold of old versions for backup %s has expired", name)
+                        await self._change(name, partial(_unless_renewed, name, hold))
+            except DatabaseError as error:
+                log.debug("expired holds stay for now: %s", error)
+
+    def _expiry(self, seconds: float) -> int:
+        return self._clock.wall_us() + int(seconds * 1e6)
+
+    async def _change(self, name: str, decide: Callable[[Rows, Timestamp], Hold | None]) -> None:
+        """Store the hold that `decide` makes of the present holds and time; None removes it."""
+        key = meta_key("hold", name)
+
+        async def write(transaction: Transaction) -> Rows:
+            await transaction.lock([_CHANGE_LOCK, key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+            transaction.begin_statement()
+            rows = await _read(transaction)
+            hold = decide(rows, await transaction.read_timestamp())
+            if hold is not None:
+                rows[name] = hold
+                transaction.put(key, msgspec.msgpack.encode(hold))
+            elif rows.pop(name, None) is not None:
+                transaction.delete(key)
+            return rows
+
+        self._notice(await transact(self._coordinator, write))
+
+    def _notice(self, rows: Rows) -> None:
+        if _oldest(rows.values()) > self._answered:
+            self._answered = INFINITY
+            for listener in self.ended:
+                listener()
+
+
+def keeps(rows: Rows, timestamp: Timestamp, *, versions: bool) -> bool:
+    """Whether all versions from a timestamp on are kept, or at least the keys of the rows deleted after it."""
+    return any(hold.timestamp <= timestamp and (hold.versions or not versions) for hold in rows.values())
+
+
+def _oldest(holds: Iterable[Hold]) -> Timestamp:
+    return min((hold.timestamp for hold in holds if hold.versions), default=INFINITY)
+
+
+def _unless_renewed(name: str, expired: Hold, rows: Rows, _: Timestamp) -> Hold | None:
+    return None if rows.get(name) == expired else rows.get(name)
 
 
 def _name_of(key: bytes) -> str:
     return key[len(HOLDS_START) + 1 : -2].decode()
 
 
-async def _write(coordinator: Coordinator, name: str, hold: Hold | None) -> None:
-    key = meta_key("hold", name)
-    transaction = coordinator.begin(Isolation.READ_COMMITTED)
-    try:
-        await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
-        if hold is None:
-            transaction.delete(key)
-        else:
-            transaction.put(key, _encode(hold))
-    except BaseException:
-        await transaction.rollback()
-        raise
-    await transaction.commit()
+async def _read(transaction: Transaction) -> Rows:
+    chunks = transaction.scan(HOLDS_START, _HOLDS_END)
+    return {_name_of(key): decode_hold(value) async for chunk in chunks for key, value in chunk}

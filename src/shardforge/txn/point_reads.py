@@ -1,109 +1,97 @@
-"""The values of many keys in a transaction's view.
-
-A key that the transaction has written, that is being committed, or that cannot be read at once takes `Transaction.get`.
-The others come from the row cache or the engine's kept iterator, and those of a remote shard by one message.
-"""
+"""The values of keys: from this node's replica where it can answer, and else by one call for each shard."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Timestamp
-from shardforge.scheduler.yielding import ROWS, takes_long, yield_point
-from shardforge.shard.remote.replica import KEYS_MAX, RemoteReplica, StaleSpanError
-from shardforge.shard.router import Router
+from shardforge.scheduler.yielding import ROWS, each, takes_long, yield_point
+from shardforge.shard.access import Access, Shard, ask_all
+from shardforge.shard.leader.messages import ReadKeys
+from shardforge.shard.reader import LargeRowError
 from shardforge.storage.damage import DamageError
-from shardforge.txn.participant import LargeRowError, Participant
+from shardforge.storage.newest_cache import Entry
 
 if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
+KEYS_A_CALL: Final = 1_000
 
-async def get_many(transaction: Transaction, router: Router[Participant], keys: Sequence[bytes]) -> list[bytes | None]:
-    """The values of `keys`, in their order."""
+
+def version_now(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:
+    """The committed version of a key at a timestamp, if that is known without waiting."""
+    reader = shard.reader(timestamp)
+    if reader is None or key in reader.pending.by_key:
+        return None
+    try:
+        return reader.version_now(key, timestamp)
+    except (DamageError, LargeRowError):  # a call can wait for the repair, or read in slices
+        return None
+
+
+async def values_at(access: Access, keys: Sequence[bytes], timestamp: Timestamp) -> list[bytes | None]:
+    """The committed values of keys at a timestamp, in their order."""
     found: list[bytes | None] = []
-    if not keys:
-        return found
-    timestamp = transaction.snapshot or await transaction.read_timestamp()
-    left = _read_now(transaction, router, keys, timestamp, found)
-    if len(left) > 1 and transaction.streamed is None:
-        left = await _read_remote(router, keys, timestamp, found, left)
-    for place in left:
-        yield_point()
-        found[place] = await transaction.get(keys[place])
-    return found
-
-
-def _read_now(
-    transaction: Transaction,
-    router: Router[Participant],
-    keys: Sequence[bytes],
-    timestamp: Timestamp,
-    found: list[bytes | None],
-) -> list[int]:
-    """Add a value for each key to `found`; the places of those that are not known yet."""
-    writes, reads, streamed = transaction.writes, transaction.reads, transaction.streamed
-    has_written = transaction.has_written
     left: list[int] = []
     for key in keys:
         if len(found) % ROWS == ROWS - 1:
             yield_point()
-        if has_written:
-            seen, own = writes.seen(key)
-            if seen:
-                found.append(own)
-                continue
-        participant = router.shard_of(key)
-        is_intent = streamed is not None and streamed.wrote(key)
-        if not is_intent and participant.replica.led_term and key not in participant.pending.by_key:
-            try:
-                found.append(participant.read_now(key, timestamp))
-            except (DamageError, LargeRowError):
-                left.append(len(found))
-                found.append(None)
-        else:
+        entry = version_now(access.router.shard_of(key), key, timestamp)
+        if entry is None:
             left.append(len(found))
-            found.append(None)
-        if reads is not None and not is_intent:
-            reads.keys[key] = None
-    return left
-
-
-async def _read_remote(
-    router: Router[Participant],
-    keys: Sequence[bytes],
-    timestamp: Timestamp,
-    found: list[bytes | None],
-    places: list[int],
-) -> list[int]:
-    """Fill in the values that remote shards have; the places of the others."""
-    asked: dict[RemoteReplica, list[int]] = {}
-    left: list[int] = []
-    for count, place in enumerate(places):
-        if count % ROWS == ROWS - 1:
-            yield_point()
-        key = keys[place]
-        participant = router.shard_of(key)
-        remote = participant.remote
-        # Whatever is marked later draws a timestamp above this reader's.
-        if remote is None or not participant.term or key in participant.pending.by_key:
-            left.append(place)
-            continue
-        known = remote.cache.get(key)
-        if known is not None and known[0] <= timestamp:
-            found[place] = known[1]
-        else:
-            asked.setdefault(remote, []).append(place)
-    for shard, wanted in asked.items():
+        found.append(None if entry is None else entry[1])
+    for first in range(0, len(left), KEYS_A_CALL):
         takes_long()
-        for start in range(0, len(wanted), KEYS_MAX):
-            some = wanted[start : start + KEYS_MAX]
-            try:
-                entries = await shard.read([keys[place] for place in some], timestamp)
-            except StaleSpanError:
-                left += some
-                continue
-            for place, entry in zip(some, entries, strict=True):
-                found[place] = entry[1]
-    return left
+        await _ask_for(access, keys, timestamp, found, left[first : first + KEYS_A_CALL])
+    return found
+
+
+async def _ask_for(
+    access: Access, keys: Sequence[bytes], timestamp: Timestamp, found: list[bytes | None], left: list[int]
+) -> None:
+    """Fill in the values at these places."""
+    while left:
+        wanted: dict[Shard, list[int]] = {}
+        for place in left:
+            wanted.setdefault(access.router.shard_of(keys[place]), []).append(place)
+        answers = await ask_all(
+            [(shard, ReadKeys([keys[place] for place in places], timestamp)) for shard, places in wanted.items()]
+        )
+        left = []
+        for (shard, places), answer in zip(wanted.items(), answers, strict=True):
+            versions = () if answer is None else answer.versions
+            if answer is not None:
+                shard.offer(timestamp, answer.index)
+            for place, version in zip(places, versions, strict=False):
+                found[place] = version[1]
+            left += places[len(versions) :]
+
+
+async def get_many(transaction: Transaction, access: Access, keys: Sequence[bytes]) -> list[bytes | None]:
+    """The values of keys in a transaction's view, in their order."""
+    if not keys:
+        return []
+    timestamp = transaction.snapshot or await transaction.read_timestamp()
+    writes, reads, streamed = transaction.writes, transaction.reads, transaction.streamed
+    if reads is None and not transaction.has_written:
+        return await values_at(access, keys, timestamp)
+    found: list[bytes | None] = []
+    stored: list[int] = []
+    intents: list[int] = []
+    for key in each(keys):
+        seen, own = writes.seen(key)
+        if seen is None and streamed is not None and streamed.wrote(key):
+            intents.append(len(found))
+        elif not seen:
+            stored.append(len(found))
+            if reads is not None:
+                reads.keys[key] = None
+        found.append(own)
+    values = await values_at(access, [keys[place] for place in stored], timestamp)
+    if streamed is not None and intents:
+        takes_long()
+        values += await streamed.values(transaction, [keys[place] for place in intents])
+    for place, value in zip(stored + intents, values, strict=True):
+        found[place] = value
+    return found

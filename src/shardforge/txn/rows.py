@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import enum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from shardforge.ids import Timestamp
-from shardforge.txn.locks import LockStrength
-
-if TYPE_CHECKING:
-    from shardforge.txn.participant import Participant
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.shard.leader.locks import LockStrength
 
 
 class Isolation(enum.Enum):
@@ -52,6 +50,20 @@ class HeldLock(NamedTuple):
 
     strength: LockStrength
     version: Timestamp
-    """The row's newest version when the lock was granted; 0: none (rule R4)."""
-    participant: Participant
-    term: int
+    """The row's newest version when the lock was granted; 0: none."""
+
+
+class ReadSet:
+    """Keys and spans that were read. A span's bounds grow as its scan goes on."""
+
+    __slots__ = ("keys", "spans")
+
+    def __init__(self) -> None:
+        self.keys: KeyTable[None] = KeyTable()
+        self.spans: list[list[bytes]] = []
+
+    def open_span(self, start: bytes, end: bytes, *, reverse: bool) -> list[bytes]:
+        """A span of which nothing has been read yet."""
+        span = [end, end] if reverse else [start, start]
+        self.spans.append(span)
+        return span

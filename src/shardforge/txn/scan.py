@@ -5,8 +5,10 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Final, TypeAlias
 
-from shardforge.txn.reads import CHUNK_MAX, Chunk
+CHUNK_MIN: Final = 64
+CHUNK_MAX: Final = 1024
 
+Chunk: TypeAlias = list[tuple[bytes, bytes]]
 Span: TypeAlias = tuple[bytes, bytes]
 
 UNLIMITED: Final = 1 << 50

@@ -1,36 +1,34 @@
 """A transaction's scan of spans, part by part: a part is what one shard holds of a span.
 
-Over the versions of a part lie the transaction's own writes, and what is committed but not resolved yet. A shard that
-is led here is read with one iterator for all its spans, and without waiting unless a commit is under way in the part.
-The spans of a remote shard are asked for together, a page of rows a message.
-
-Invariant: the iterator shows a moment at which no open pending commit hid anything of the part from this reader.
-Whatever is marked later draws a timestamp above the reader's, so one look at the pending commits is enough.
+Over the versions of a part lie the transaction's own writes. A replica on this node is read with one iterator for all
+its spans, if it has every commit that concerns the reader. Any other part is asked of its leader, together with the
+later spans of the same shard, a page of rows a call.
+Invariant: the iterator shows a moment at which no mark hid anything of the part from this reader. Whatever is marked
+later draws a timestamp above the reader's, so one look at the marks is enough.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
-from functools import partial
+from collections.abc import Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import ROWS, takes_long, yield_now, yield_point
+from shardforge.scheduler.yielding import takes_long, yield_now, yield_point
+from shardforge.shard.access import Shard
 from shardforge.shard.command import KeyValue
-from shardforge.shard.remote.calls import Scanned
-from shardforge.shard.remote.replica import RemoteReplica, StaleSpanError
+from shardforge.shard.leader.messages import MovedError, Scanned, ScanPastDamage, ScanSpans
+from shardforge.shard.leader.reads import INTENTS_MAX
+from shardforge.shard.reader import ShardReader, overlaid
+from shardforge.shard.router import Router
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Engine, EngineClosedError, Walk
-from shardforge.storage.past_damage import Gap, read_past
+from shardforge.storage.engine import Walk
 from shardforge.storage.version_scan import VersionScan
-from shardforge.txn.participant import Participant
-from shardforge.txn.reads import CHUNK_MAX, INTENTS_MAX, Chunk, moved, settled_part
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.scan import Scan, Span
+from shardforge.txn.scan import CHUNK_MAX, Chunk, Scan, Span
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -69,21 +67,18 @@ class SpanScan(Scan):
         """The last row of the span so far, by which a gap behind it is named."""
         self._noted: list[bytes] | None = None
         """The span in the read set."""
-        self._shard: Participant | None = None
-        """The shard of the current part, once that is settled. `_low` and `_high` bound the rest of the part."""
+        self._shard: Shard | None = None
+        """The shard of the current part, once that has begun. `_low` and `_high` bound the rest of the part."""
         self._low = b""
         self._high = b""
         self._overlay: list[KeyValue] = []
         """What lies over the rest of the part, the next key last."""
         self._walk: Walk | None = None
-        self._walked: Participant | None = None
-        self._generation = 0
-        """The map by which the walk was taken: a merge puts more into a shard."""
+        self._walked: ShardReader | None = None
         self._quiet = False
         """Whether no commit was under way in the shard when the walk was taken, so that it serves all spans."""
         self._page = 0
-        self._together = True
-        """Whether a remote shard is asked for several spans at once."""
+        self._later: _LaterSpans | None = None
 
     async def next(self, goal: int) -> Chunk | None:
         versions = self._begun
@@ -104,16 +99,19 @@ class SpanScan(Scan):
                 self._next_span()
                 versions.looked += SEEK_STEPS
                 continue
-            shard = self._shard or self._settle_now()
-            if shard is None or shard.remote is not None:
-                if found:
-                    break
-                takes_long()
-                shard = shard or await self._settle()
-            if shard.remote is not None:
-                await self._read_remote(shard, shard.remote, found, goal)
-            elif (damage := self._read_here(shard, versions, found, goal)) is not None:
-                await self._get_past(damage, shard, found)
+            shard = self._shard or self._begin_part()
+            if self._later is not None and self._take_fetched(self._later, found):
+                continue
+            reader = None if shard is None else self._reader(shard)
+            if reader is not None and self._read_here(reader, versions, found, goal):
+                continue
+            if found:
+                break
+            takes_long()
+            try:
+                await (self._begin_streamed() if shard is None else self._ask(shard, found, goal))
+            except MovedError:
+                self._shard = None
         return found or None
 
     def close(self) -> None:
@@ -135,37 +133,22 @@ class SpanScan(Scan):
 
     # ---- the next part ---------------------------------------------------------------------------
 
-    def _settle_now(self) -> Participant | None:
-        """Begin the next part, if nothing of others lies over it."""
+    def _begin_part(self) -> Shard | None:
+        """Begin the next part; None if the transaction's intents have to be asked for."""
         if self._transaction.streamed is not None:
             return None
         start, end = self._with_few_own()
         shard, low, high = self._coordinator.router.part(start, end, reverse=self.reverse)
-        if not (self._quiet and self._has_walk_of(shard)):
-            pending = shard.pending
-            if not shard.term or (pending.commits and pending.visible_in(low, high, self._timestamp)):
-                return None
-        return self._begin_part(shard, low, high, None)
+        self._enter(shard, low, high, None)
+        return shard
 
-    async def _settle(self) -> Participant:
-        """Begin the next part, whatever that takes."""
-        transaction, router = self._transaction, self._coordinator.router
-        start, end = self._with_few_own()
-        streamed = None if transaction.streamed is None else transaction.id
-        overlay: dict[bytes, bytes | None] = {}
-        try:
-            shard, low, high, overlay = await settled_part(
-                router, start, end, self._timestamp, reverse=self.reverse, own=streamed
-            )
-        except DamageError:  # what is committed there, and not resolved yet, is lost
-            if transaction.passes_gap is None:
-                raise
-            shard, low, high = router.part(start, end, reverse=self.reverse)
-            transaction.passes_gap(Gap(low, None, None))
-        if streamed is not None:
-            transaction.writes.seen_intents(overlay)
-        self._drop_walk()
-        return self._begin_part(shard, low, high, overlay)
+    async def _begin_streamed(self) -> None:
+        transaction, (start, end) = self._transaction, self._with_few_own()
+        assert transaction.streamed is not None, "else the part has begun"
+        shard, low, high = self._coordinator.router.part(start, end, reverse=self.reverse)
+        intents = await transaction.streamed.values_in(transaction, shard, low, high, reverse=self.reverse)
+        transaction.writes.seen_intents(intents.values)
+        self._enter(shard, intents.start, intents.end, intents.values)
 
     def _with_few_own(self) -> Span:
         """The next part of the span with no more own writes than one time slice can take."""
@@ -176,25 +159,16 @@ class SpanScan(Scan):
                 return (own[behind - INTENTS_MAX][0], end) if self.reverse else (start, own[first + INTENTS_MAX][0])
         return start, end
 
-    def _begin_part(
-        self, shard: Participant, low: bytes, high: bytes, overlay: dict[bytes, bytes | None] | None
-    ) -> Participant:
+    def _enter(self, shard: Shard, low: bytes, high: bytes, overlay: dict[bytes, bytes | None] | None) -> None:
         own = self._own
         if own:
             overlay = overlay or {}
             overlay.update(own[_place(own, low) : _place(own, high)])
         if overlay or self._overlay:
             self._overlay = sorted(overlay.items(), reverse=not self.reverse) if overlay else []
-        walk = self._walk
-        if walk is not None and not (self._has_walk_of(shard) and (self._quiet or walk.is_current())):
+        if self._walk is not None and self._walk.bound is not None:
             self._drop_walk()
         self._shard, self._low, self._high = shard, low, high
-        return shard
-
-    def _has_walk_of(self, shard: Participant) -> bool:
-        walk = self._walk
-        same = shard is self._walked and self._generation == self._coordinator.router.generation
-        return same and walk is not None and walk.bound is None
 
     def _drop_walk(self) -> None:
         if self._walk is not None:
@@ -204,7 +178,7 @@ class SpanScan(Scan):
     def _take(self, found: Chunk, rows: Chunk, reached: bytes) -> None:
         """Add the shard's rows of the part up to a bound, with what lies over them, and go on behind them."""
         if self._overlay:
-            rows = _merged(rows, self._overlay, reached, self.reverse)
+            rows = overlaid(rows, self._overlay, reached, self.reverse)
         ends = len(rows) >= self._left
         if ends:
             del rows[self._left :]
@@ -225,10 +199,21 @@ class SpanScan(Scan):
         if self._low >= self._high:
             self._shard = None
 
-    # ---- a shard that is led here ----------------------------------------------------------------
+    # ---- a replica on this node ------------------------------------------------------------------
 
-    def _read_here(self, shard: Participant, versions: VersionScan, found: Chunk, goal: int) -> DamageError | None:
-        """Read on in the part, unless files are damaged."""
+    def _reader(self, shard: Shard) -> ShardReader | None:
+        """The replica here, if no mark hides anything of the part. The walk is kept only if it shows as much."""
+        reader, walk = shard.reader(self._timestamp), self._walk
+        if reader is None or (walk is not None and reader is self._walked and self._quiet):
+            return reader
+        if reader.pending.commits and reader.pending.visible_in(self._low, self._high, self._timestamp):
+            return None
+        if walk is not None and not (reader is self._walked and walk.is_current()):
+            self._drop_walk()
+        return reader
+
+    def _read_here(self, reader: ShardReader, versions: VersionScan, found: Chunk, goal: int) -> bool:
+        """Read on in the part. False: files are damaged."""
         count = min(goal - len(found), self._left)
         low, high = self._low, self._high
         if len(self._overlay) > count:  # or all that lies over the part might come at once
@@ -240,122 +225,79 @@ class SpanScan(Scan):
             walk = self._walk
             if walk is None:
                 end = mvcc.history_span(self._low, self._high)[1]
-                walk = self._walk = shard.engine_at(self._timestamp).walk(end, thorough=versions.stuck)
-                self._walked, self._generation = shard, self._coordinator.router.generation
-                self._quiet = not shard.pending.commits
+                walk = self._walk = reader.engine.walk(end, thorough=versions.stuck)
+                self._walked, self._quiet = reader, not reader.pending.commits
             versions.aim(low, high)
-            rows = versions.read(walk, shard.gaps, count)
-        except DamageError as damage:
-            self._leave_part()
-            return damage
-        except EngineClosedError:  # it was led here
-            if shard in self._coordinator.router.shards:
-                raise
-            self._leave_part()
-            return None
+            rows = versions.read(walk, reader.gaps, count)
+        except DamageError:
+            self._drop_walk()
+            return False
         # Amid many deleted rows, only a walk over the present state can note their gap.
-        outdated = not rows and versions.is_due and not walk.is_current() and self._timestamp >= shard.kept_from
+        outdated = not rows and versions.is_due and not walk.is_current()
         self._take(found, rows, versions.end if self.reverse else versions.start)
         if versions.stuck or outdated:
             versions.stuck = versions.stuck and self._first < self._last
-            self._leave_part()
-        return None
+            self._drop_walk()
+        return True
 
-    def _leave_part(self) -> None:
-        """Have the rest of the part settled again, with another walk."""
-        self._drop_walk()
-        self._shard = None
+    # ---- calls to the leader ---------------------------------------------------------------------
 
-    async def _get_past(self, damage: DamageError, shard: Participant, found: Chunk) -> None:
+    async def _ask(self, shard: Shard, found: Chunk, goal: int) -> None:
         passes_gap = self._transaction.passes_gap
-        if passes_gap is None or self.reverse:
-            takes_long()
-            await shard.replaced(damage)
+        if passes_gap is not None and not self.reverse:
+            past = await shard.ask(ScanPastDamage(self._low, self._high, self._timestamp))
+            if past.gap is not None:
+                passes_gap(past.gap._replace(before=past.gap.before or self._latest))
+            self._take(found, past.rows, past.reached)
             return
-        rows_from = partial(_rows, shard.engine_at(self._timestamp), self._high, self._timestamp)
-        rows, gap, reached = read_past(rows_from, self._low, self._high, CHUNK_MAX)
-        if gap is not None:
-            takes_long()
-            passes_gap(gap._replace(before=gap.before or self._latest))
-        self._take(found, rows, reached)
-
-    # ---- a remote shard --------------------------------------------------------------------------
-
-    async def _read_remote(self, shard: Participant, remote: RemoteReplica, found: Chunk, goal: int) -> None:
-        asked = [(self._low, self._high), *self._following(shard)]
-        data = b"" if self._remote_filter is None else self._remote_filter.data
+        numbers: list[int] = []
+        asked, remote = [(self._low, self._high)], shard.leader is None
         # A message costs as much as many rows, so pages grow faster than goals do.
-        size = min(max(goal, self._page), CHUNK_MAX, self._left + self.most * (len(asked) - 1))
+        size = min(max(goal, self._page), CHUNK_MAX)
+        if remote and self._transaction.streamed is None and self._number + 1 < len(self.spans):
+            later = self._later = self._later or _LaterSpans(self.spans, self._coordinator.router)
+            numbers = later.of(shard, self._number)
+            asked += [self.spans[number] for number in numbers]
+        data = self._remote_filter.data if remote and self._remote_filter is not None else b""
+        page: Scanned = await shard.ask(ScanSpans(asked, self._timestamp, self.reverse, self.most, size, data))
         self._page = 4 * size
-        page: Scanned | None = None
-        try:
-            page = await remote.scan(asked, self._timestamp, size, reverse=self.reverse, remote_filter=data)
-        except StaleSpanError:
-            self._shard = None
-        if page is None:
-            await moved(shard)
-            return
-        at, last = 0, len(asked) - 1 if page.position < 0 else page.position
-        for place in range(last + 1):
-            low, high = asked[place]
-            if place:
-                self._next_span()
-                self._low, self._high = low, high
-            reached = low if self.reverse else high
-            if place == page.position:
-                reached = page.bound if self.reverse else page.bound + b"\x00"
-            # A row that is not behind the last one in this span is the first of a later span.
-            rows: Chunk = []
-            while at < len(page.rows) and low <= page.rows[at][0] < high:
-                key, _, value = page.rows[at]
-                rows.append((key, value))
-                low, high, at = (low, key, at + 1) if self.reverse else (key + b"\x00", high, at + 1)
-            if not place and not last and len(rows) > self._left:  # long spans leave no room for the others
-                self._together = False
-            self._take(found, rows, reached)
+        shard.offer(self._timestamp, page.index)
+        if self._later is not None:
+            self._later.fetched.update(zip(numbers, page.parts[1:], strict=False))
+        self._take(found, *page.parts[0])
 
-    def _following(self, shard: Participant) -> list[Span]:
-        """The spans behind the current one that a remote shard can be asked for with it."""
-        transaction, router = self._transaction, self._coordinator.router
-        following: list[Span] = []
-        if not self._together or self._overlay or transaction.streamed is not None:
-            return following
-        if (self._low, self._high) != (self._first, self._last):
-            return following
-        for start, end in self.spans[self._number + 1 : self._number + CHUNK_MAX]:
-            if len(following) % ROWS == ROWS - 1:
-                yield_point()
-            if start >= end or transaction.writes.touches(start, end):
-                break
-            holder, _, high = router.part(start, end)
-            if holder is not shard or high < end or not shard.term:
-                break
-            if shard.pending.commits and shard.pending.visible_in(start, end, self._timestamp):
-                break
-            following.append((start, end))
-        return following
+    def _take_fetched(self, later: _LaterSpans, found: Chunk) -> bool:
+        """Take the rows of the current span, if they have come with those of an earlier one."""
+        part = later.fetched.pop(self._number, None)
+        if part is None or self._shard is None or (self._low, self._high) != self.spans[self._number]:
+            return False
+        self._take(found, part[0], part[1])
+        return True
+
+
+class _LaterSpans:
+    """The next spans of a scan by shard, and the rows that were fetched of them before their turn."""
+
+    def __init__(self, spans: list[Span], router: Router[Shard]) -> None:
+        self.fetched: dict[int, tuple[Chunk, bytes]] = {}
+        self._spans = spans
+        self._router = router
+        self._numbers: dict[Shard, list[int]] = {}
+        self._sorted = 0
+
+    def of(self, shard: Shard, current: int) -> list[int]:
+        """The places of later spans that lie within a shard, and are not fetched."""
+        if current >= self._sorted:
+            self._sorted = min(current + CHUNK_MAX, len(self._spans))
+            for number in range(current + 1, self._sorted):
+                start, end = self._spans[number]
+                holder, _, high = self._router.part(start, end)
+                if start < end == high:
+                    self._numbers.setdefault(holder, []).append(number)
+        left = [number for number in self._numbers.get(shard, ()) if number > current and number not in self.fetched]
+        self._numbers[shard] = left
+        return left
 
 
 def _place(writes: Sequence[KeyValue], key: bytes) -> int:
     return bisect_left(writes, key, key=_KEY)
-
-
-def _rows(engine: Engine, end: bytes, timestamp: Timestamp, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-    for key, _, value in mvcc.scan(engine, start, end, timestamp):
-        yield key, value
-
-
-def _merged(rows: Chunk, overlay: list[KeyValue], reached: bytes, reverse: bool) -> Chunk:
-    """The rows with what lies over them up to a bound, which is taken off the overlay. A None there hides a row."""
-    merged: Chunk = []
-    at = 0
-    while overlay and (overlay[-1][0] >= reached if reverse else overlay[-1][0] < reached):
-        key, value = overlay.pop()
-        while at < len(rows) and (rows[at][0] > key if reverse else rows[at][0] < key):
-            merged.append(rows[at])
-            at += 1
-        if at < len(rows) and rows[at][0] == key:
-            at += 1
-        if value is not None:
-            merged.append((key, value))
-    return merged + rows[at:]

@@ -10,31 +10,29 @@ lock (`blind` writes are index entries, which their row's lock protects).
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError, TransactionError, serialization_failure
-from shardforge.ids import Timestamp, TxnId
+from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, free_later, takes_long, yield_now, yield_point
 from shardforge.shard.descriptor import META_START
-from shardforge.storage.damage import DamageError
+from shardforge.shard.leader.leader import LOCKS_A_TURN
+from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.leader.messages import Patience
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.bulk.streamed import Streamed, load, stream
 from shardforge.txn.chunks import chunks_of, count_spans
-from shardforge.txn.conditional_locks import lock_existing, lock_proposed, lock_vacant, staying_row
-from shardforge.txn.locks import LockStrength
-from shardforge.txn.participant import LargeRowError, Participant
-from shardforge.txn.point_reads import get_many
-from shardforge.txn.reads import CHUNK_MAX, CHUNK_MIN, Chunk, ReadSet, begun, newest_settled, read_settled
+from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, not_granted, set_back
+from shardforge.txn.point_reads import get_many, values_at, version_now
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
-from shardforge.txn.scan import UNLIMITED, Head, Scan, Span, heads
+from shardforge.txn.row_locks import RowLocks, fetch_here
+from shardforge.txn.rows import HeldLock, Isolation, Locked, ReadSet, WaitPolicy
+from shardforge.txn.scan import CHUNK_MAX, CHUNK_MIN, UNLIMITED, Chunk, Head, Scan, Span, heads
 from shardforge.txn.spans import SpanScan
 from shardforge.txn.writes import WriteBuffer
 
@@ -44,47 +42,23 @@ if TYPE_CHECKING:
 
 ROW_BYTES_MAX = 256 * 1024 * 1024
 """The log holds a command in one record of at most 1 GiB."""
-LOCKS_A_TURN = 2048
-"""Locks taken, or released, before others run."""
 _FETCHED = 256
 """Keys whose newest versions are read together, in a millisecond or two."""
 _MANY = 64
 """Keys locked at once from which on their newest versions are read together."""
 _WRITE_STRENGTH = LockStrength.NO_KEY_UPDATE
+_PATIENCE: Final = {
+    WaitPolicy.BLOCK: Patience.ALWAYS,
+    WaitPolicy.ERROR: Patience.NEVER,
+    WaitPolicy.SKIP: Patience.NEVER,
+    WaitPolicy.PROPOSE: Patience.UNLESS_STAYING,
+    WaitPolicy.NEW: Patience.UNLESS_STAYING,
+    WaitPolicy.EXISTING: Patience.FOR_ROW,
+}
 
 
 class Transaction:
     """A transaction of one session. Not for use by several tasks at once."""
-
-    __slots__ = (
-        "_coordinator",
-        "_last",
-        "_open",
-        "_savepoints",
-        "as_of",
-        "built",
-        "committed",
-        "floor",
-        "id",
-        "isolation",
-        "keeps_snapshot",
-        "lock_log",
-        "lock_timeout_ms",
-        "locks",
-        "number",
-        "on_end",
-        "passes_gap",
-        "read_only",
-        "reads",
-        "set_aside",
-        "snapshot",
-        "stays",
-        "streamed",
-        "undecided",
-        "unlocking",
-        "writes",
-        "writes_temporary",
-    )
 
     def __init__(self, coordinator: Coordinator, txn: TxnId, isolation: Isolation, *, read_only: bool) -> None:
         self._coordinator = coordinator
@@ -100,28 +74,34 @@ class Transaction:
         """The earlier timestamp that is read at; 0: the present."""
         self.snapshot = Timestamp(0)
         """The read timestamp; 0 until the next read draws one."""
+        self.has_read = False
+        """Whether it has ever drawn one."""
         self.keeps_snapshot = False
         """Whether, within `as_of_now`, it will go back to a snapshot for all its statements."""
         self.built: tuple[Callable[[bytes], bool], ...] = ()
         """Tells the keys of indexes that it has built. They were committed after its snapshot, but by nobody else."""
         self.set_aside = Timestamp(0)
         """The read timestamp that counts again after `as_of_now`."""
-        self.floor = Timestamp(0)
-        """The latest read timestamp so far (rule R1)."""
         self.writes = WriteBuffer(coordinator.memory)
         self.streamed: Streamed | None = None
         """The writes that the transaction has streamed to its shards, once it is large."""
-        self.locks: KeyTable[HeldLock] = KeyTable()
-        self.unlocking: asyncio.Task[None] | None = None
-        """The task that releases its locks after its end, where they are many."""
+        self.row_locks = RowLocks(coordinator, txn)
+        self.locks = self.row_locks.held
+        self.began_us = 0
+        """When its session began it, by the wall clock. The youngest is the victim of a deadlock."""
+        self.waits_at = NodeId(0)
+        """The node that it asks for a row at this moment."""
         self._last: HeldLock | None = None
         self.reads = ReadSet() if isolation is Isolation.SERIALIZABLE and not read_only else None
         self.undecided = False
         """Whether its commit is under way, or has ended without anybody knowing how."""
         self.committed = False
         """Whether its commit is known to have happened."""
-        self.number = 0
-        """The number by which a gateway may ask for its outcome; 0: none does."""
+        self.timestamp = Timestamp(0)
+        """That of its commit."""
+        self.marking = False
+        """Whether its COMMIT may have set marks."""
+        self.forgotten = False
         self.on_end: Callable[[bool], None] | None = None
         """Called once with whether it is committed, when a commit that nobody waits for any more is decided."""
         self._savepoints: list[tuple[int, int]] = []
@@ -198,10 +178,11 @@ class Transaction:
             drawn = coordinator.oracle.try_next()
             if drawn is None:
                 drawn = await coordinator.oracle.next()
+            coordinator.membership.check()
             if self.as_of:
                 drawn = await coordinator.past(self.as_of, drawn)
             coordinator.snapshots.pin(drawn)
-            self.snapshot = self.floor = drawn
+            self.snapshot, self.has_read = drawn, True
         return self.snapshot
 
     async def get(self, key: bytes) -> bytes | None:
@@ -216,16 +197,8 @@ class Transaction:
         timestamp = self.snapshot or await self.read_timestamp()
         if self.reads is not None:
             self.reads.keys[key] = None
-        router = self._coordinator.router
-        participant = router.shard_of(key)
-        slowly = key in participant.pending.by_key or not participant.replica.led_term
-        if not slowly:
-            try:
-                return participant.read_now(key, timestamp)
-            except (DamageError, LargeRowError):
-                slowly = True
-        takes_long()
-        return await read_settled(router, key, timestamp)
+        found = version_now(self._coordinator.router.shard_of(key), key, timestamp)
+        return (await values_at(self._coordinator.access, (key,), timestamp))[0] if found is None else found[1]
 
     def newest_now(self, key: bytes) -> Entry | None:
         """The row that a READ COMMITTED statement sees if it reads nothing but `key`; None when it takes `get`.
@@ -244,7 +217,7 @@ class Transaction:
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values of `keys`, in their order."""
-        return await get_many(self, self._coordinator.router, keys)
+        return await get_many(self, self._coordinator.access, keys)
 
     def open_scan(
         self, spans: list[Span], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
@@ -296,14 +269,35 @@ class Transaction:
         policy: WaitPolicy,
         result: list[Locked],
     ) -> None:
+        router, locks, proposes = self._coordinator.router, self.row_locks, policy is WaitPolicy.PROPOSE
         if len(keys) >= _MANY:
-            await self._coordinator.fetch(keys)
-        if policy is WaitPolicy.PROPOSE:
-            result += [await lock_proposed(self, self._coordinator, key, strength) for key in each(keys)]
-            return
-        for key in each(keys):
-            locked = self._lock_now(key, strength, policy)
-            result.append(await self._lock_in_turn(key, strength, policy) if locked is None else locked)
+            fetch_here(router, keys)
+        own: dict[bytes, bytes | None] = {}
+        if self.streamed is not None:
+            intents = [key for key in keys if self._is_intent(key) and self._holds(key, strength)]
+            own = dict(zip(intents, await self.streamed.values(self, intents), strict=True))
+        asked = 0
+        try:
+            for place, key in enumerate(each(keys)):
+                if key in own and key not in self.writes.values:
+                    result.append(Locked(key, granted=True, value=own[key], changed=False))
+                    continue
+                if asked <= place < len(keys) - 1 and router.shard_of(key).leader is None:
+                    wanted = [
+                        one for one in keys[place:] if not self._has_own(one, strength) and not self._is_intent(one)
+                    ]
+                    await locks.take_ahead(self, wanted, LockStrength.UPDATE if proposes else strength)
+                    asked = len(keys)
+                if proposes:
+                    result.append(await lock_proposed(self, key, strength))
+                else:
+                    result.append(
+                        self.lock_at_once(key, strength, policy) or await self.lock_in_turn(key, strength, policy)
+                    )
+                if not locks.has_ahead:  # it has waited, and given the rest back
+                    asked = 0
+        finally:
+            locks.drop_ahead()
 
     async def lock_new(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Lock for writing what hardly any row has: keys of rows to come. What is stored under those that a row has.
@@ -323,93 +317,81 @@ class Transaction:
         """Lock one row as `lock` does; None when nothing was done because it takes `lock`."""
         if self.isolation is not Isolation.READ_COMMITTED:
             return None
-        return self._lock_now(key, strength, policy)
+        return self.lock_at_once(key, strength, policy)
 
-    def _lock_now(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
-        participant = self._coordinator.router.shard_of(key)
-        term = participant.replica.led_term
-        if not term or key in participant.pending.by_key or self._is_intent(key):
-            return None
-        try:
-            newest = participant.newest(key)
-        except (DamageError, LargeRowError):
-            return None
+    def _holds(self, key: bytes, strength: LockStrength) -> bool:
         held = self.locks.get(key)
-        if policy is WaitPolicy.EXISTING and self.isolation is not Isolation.READ_COMMITTED:
+        return held is not None and held.strength >= strength
+
+    def _has_own(self, key: bytes, strength: LockStrength) -> bool:
+        return key in self.writes.values and self._holds(key, strength)
+
+    def lock_at_once(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
+        """Lock one row without a call: its leader is here, it is locked ahead, or it is the transaction's own."""
+        if self._has_own(key, strength):
+            return Locked(key, granted=True, value=self.writes.values[key], changed=False)
+        existing = policy is WaitPolicy.EXISTING
+        if self._is_intent(key) or (existing and self.isolation is not Isolation.READ_COMMITTED):
             return None  # its snapshot decides whether there is a row
-        if policy is WaitPolicy.EXISTING and held is None and newest[1] is None and key not in self.writes.values:
-            return Locked(key, granted=False, value=None, changed=False)
-        if held is None or held.strength < strength:
-            if held is not None and held.term != term:
-                return None
-            if not participant.locks.acquire(key, self.id, strength):
-                return None
-            last = self._last  # many rows have the same: they keep one for all
-            if (
-                last is None
-                or last.version != newest[0]
-                or last.strength is not strength
-                or last.participant is not participant
-                or last.term != term
-            ):
-                last = self._last = HeldLock(strength, Timestamp(newest[0]), participant, term)
-            self._note_lock(key, last, held)
-        elif held.term != term:
+        locks, shard = self.row_locks, self._coordinator.router.shard_of(key)
+        leader = shard.leader
+        newest = locks.from_ahead(key) if leader is None else leader.newest_now(key)
+        if newest is None:
             return None
+        if existing and newest[1] is None and key not in self.locks and key not in self.writes.values:
+            if leader is None:
+                locks.restore(key)
+            return Locked(key, granted=False, value=None, changed=False)
+        if leader is not None:
+            holder = locks.holder_at(self, shard)
+            if holder is None or not leader.take(holder, key, strength, newest[0]):
+                return None
+        self._note_lock(key, strength, newest[0])
         return self._locked(key, newest, strength, policy)
 
-    def _note_lock(self, key: bytes, noted: HeldLock, held: HeldLock | None) -> None:
-        if self._savepoints:
+    def _note_lock(self, key: bytes, strength: LockStrength, version: int) -> None:
+        held, last = self.locks.get(key), self._last  # many rows have the same: they keep one for all
+        if held is not None and held.strength >= strength:
+            strength = held.strength
+        elif self._savepoints:
             self.lock_log.append((key, held))
-        self.locks[key] = noted
+        if last is None or last.version != version or last.strength is not strength:
+            last = self._last = HeldLock(strength, Timestamp(version))
+        self.locks[key] = last
 
-    async def _lock_in_turn(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked:
-        """Lock a row that others hold, or commit at this moment."""
-        if policy is WaitPolicy.EXISTING:
-            return await lock_existing(self, self._coordinator, key, strength)
-        if policy is WaitPolicy.NEW and (found := await staying_row(self, self._coordinator, key)):
-            if self.isolation is Isolation.SERIALIZABLE and self.snapshot < found[0]:
-                raise serialization_failure()
-            return Locked(key, granted=False, value=found[1], changed=False)
-        newest = await self._newest_locked(key, strength, policy)
-        if newest is None:
-            return Locked(key, granted=False, value=None, changed=False)
+    async def lock_in_turn(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked:
+        """Lock one row by a call to its leader. A row that is not waited for comes with its value, but not granted."""
+        before, patience = self.locks.get(key), _PATIENCE[policy]
+        if policy is WaitPolicy.EXISTING and self.isolation is not Isolation.READ_COMMITTED:
+            if await self.get(key) is None:
+                return Locked(key, granted=False, value=None, changed=False)
+            patience = Patience.ALWAYS
+        elif patience is not Patience.NEVER and (before is not None or key in self.writes.values):
+            patience = Patience.ALWAYS
+        ahead = self.row_locks.from_ahead(key)
+        granted, newest = (
+            (True, ahead) if ahead is not None else await self.row_locks.take(self, key, strength, patience)
+        )
+        if not granted:
+            return not_granted(self, key, newest, policy)
+        self._note_lock(key, strength, newest[0])
         if self._is_intent(key) and key not in self.writes.values:
             return Locked(key, granted=True, value=await self._streamed_value(key), changed=False)
-        return self._locked(key, newest, strength, policy)
+        locked = self._locked(key, newest, strength, policy)
+        if policy is WaitPolicy.EXISTING and locked.value is None:
+            set_back(self, key, before)
+            return Locked(key, granted=False, value=None, changed=False)
+        return locked
 
     async def claim(self, key: bytes) -> Entry:
         """Lock a key that is no row for itself: its newest version, also one above the snapshot."""
-        newest = await self._newest_locked(key, LockStrength.UPDATE, WaitPolicy.BLOCK)
-        assert newest is not None, "a lock that is waited for is granted"
-        self.locks[key] = self.locks[key]._replace(version=Timestamp(newest[0]))
-        return newest
-
-    async def _newest_locked(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Entry | None:
-        router = self._coordinator.router
-        participant = router.shard_of(key)
-        held = self.locks.get(key)
-        broken = held is not None and held.term != participant.term
-        if held is None or held.strength < strength or broken:
-            if held is not None:
-                strength = max(held.strength, strength)
-            if not await self._acquire(participant, key, strength, policy):
-                return None
-            # Noted before anything else can fail, so that it is released at the end in any case.
-            version = Timestamp(0) if held is None else held.version
-            participant = router.shard_of(key)  # it may have been split while the lock was waited for
-            self._note_lock(key, HeldLock(strength, version, participant, participant.term), held)
-        newest = await newest_settled(router, key)
-        if held is not None and broken and held.version != newest[0]:
-            raise serialization_failure()  # the row was not locked all the time (rule R4)
+        _, newest = await self.row_locks.take(self, key, LockStrength.UPDATE, Patience.ALWAYS)
+        self._note_lock(key, LockStrength.UPDATE, newest[0])
         return newest
 
     def _locked(self, key: bytes, newest: Entry, strength: LockStrength, policy: WaitPolicy) -> Locked:
         """The row, just locked or locked before, as its transaction sees it."""
         version, value = newest
-        held = self.locks[key]
-        if held.version != version:
-            self.locks[key] = held._replace(version=Timestamp(version))
         values = self.writes.values
         if values and key in values:
             return Locked(key, granted=True, value=values[key], changed=False)
@@ -423,28 +405,6 @@ class Transaction:
 
     def _has_built(self, key: bytes) -> bool:
         return any(has(key) for has in self.built)
-
-    async def _acquire(self, participant: Participant, key: bytes, strength: LockStrength, policy: WaitPolicy) -> bool:
-        if not participant.term:
-            await begun(participant)
-        if participant.locks.acquire(key, self.id, strength):
-            return True
-        if policy is WaitPolicy.SKIP:
-            return False
-        if policy is WaitPolicy.ERROR:
-            raise TransactionError("could not obtain lock on row", "55P03")
-        table = participant.locks
-        before = table.holds(key, self.id)
-        try:
-            await self._coordinator.waits.wait(table, key, self.id, strength, self.lock_timeout_ms)
-        except BaseException:
-            # Granted in the same loop step in which the wait was given up: nobody else would release it.
-            if before is None:
-                table.release(key, self.id)
-            else:
-                table.downgrade(key, self.id, before)
-            raise
-        return True
 
     # ---- writes ----------------------------------------------------------------------------------
 
@@ -463,7 +423,7 @@ class Transaction:
         self.writes.set_all(writes)
 
     def _check_value(self, key: bytes, value: bytes) -> None:
-        if self._coordinator.full and key < META_START:
+        if self._coordinator.oracle.full and key < META_START:
             self._coordinator.check_room()
         if len(value) > ROW_BYTES_MAX:
             raise QueryError(f"row is too big: size {len(value)}, maximum size {ROW_BYTES_MAX}", "54000")
@@ -504,19 +464,12 @@ class Transaction:
         if self.writes.large:
             await stream(self._coordinator, self)
 
-    def written(self) -> Iterator[tuple[bytes, object]]:
-        """Every key that it writes, with None where it deletes."""
-        values = self.writes.values
-        yield from values.items()
-        if self.streamed is not None:
-            yield from self.streamed.written(values)
-
     def _is_intent(self, key: bytes) -> bool:
         return self.streamed is not None and self.streamed.wrote(key)
 
     async def _streamed_value(self, key: bytes) -> bytes | None:
         assert self.streamed is not None, "it is one of its keys"
-        return await self.streamed.value(self._coordinator, self.id, key)
+        return (await self.streamed.values(self, (key,)))[0]
 
     # ---- savepoints ------------------------------------------------------------------------------
 
@@ -533,15 +486,8 @@ class Transaction:
         while len(self.lock_log) > locks:
             yield_point()
             key, before = self.lock_log.pop()
-            now = self.locks.get(key)
-            if now is None:
-                continue  # a statement has given the lock back
-            if before is None:
-                now.participant.locks.release(key, self.id)
-                del self.locks[key]
-            else:
-                now.participant.locks.downgrade(key, self.id, before.strength)
-                self.locks[key] = now._replace(strength=before.strength)
+            if key in self.locks:  # else a statement has given the lock back
+                set_back(self, key, before)
 
     def undo_writes(self, savepoint: int) -> None:
         """Undo the writes made since, and keep the locks."""
@@ -566,16 +512,16 @@ class Transaction:
         self._open = False
         if self.has_written:
             self.undecided = True
-            await self._coordinator.commit(self)
+            error = await self._coordinator.commit(self)
+            if error is not None:
+                raise error
+        elif self.row_locks.shards:
+            await self._coordinator.finish(self, Timestamp(0), checked=bool(self.locks))
         else:
-            self._coordinator.finish(self)
-        if self.unlocking is not None:  # NOWAIT and SKIP LOCKED must not meet them after the answer
-            await asyncio.wait({self.unlocking})
+            self._coordinator.forget(self)
 
     async def rollback(self) -> None:
         """Drop writes and locks. No effect on a transaction that has ended."""
         if self._open:
             self._open = False
-            self._coordinator.abandon(self)
-        if self.unlocking is not None and not self.unlocking.done():
-            await asyncio.wait({self.unlocking})
+            await self._coordinator.finish(self, Timestamp(0))

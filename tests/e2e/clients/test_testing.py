@@ -64,8 +64,8 @@ async def remembered(node: Node) -> None:
     assert node.host is not None
     since_us = node.clock.monotonic_ns() // 1000
     async with asyncio.timeout(REMEMBER_SECONDS_MAX):
-        while node.closed.closed_us <= since_us:
-            node.closed.usable({replica.id: replica.applied for replica in node.host.replicas})
+        while node.serving.following.closed.asked_us <= since_us:
+            node.serving.following.closed.usable({replica.id: replica.applied for replica in node.host.replicas})
             await asyncio.sleep(0.01)
 
 
@@ -97,7 +97,7 @@ def test_nodes_that_were_all_stopped_or_killed_come_back_with_everything() -> No
             assert [row[0] for row in found] == sorted([*range(number + 1), *range(10, 11 + number)])
 
 
-def test_clients_of_other_nodes_stay_connected_when_the_leading_node_stops(made: Cluster) -> None:
+def test_clients_of_other_nodes_stay_connected_when_the_controller_stops(made: Cluster) -> None:
     """Some are told to retry, or that a statement may have been done; then it was, once, or was not."""
     over, errors, counts = threading.Event(), list[psycopg.Error](), [0, 0, 0, 0]
 

@@ -1,4 +1,4 @@
-"""What a session keeps when another node leads: advisory locks, temporary tables and the statements of PREPARE."""
+"""What a session keeps when the controller is lost: advisory locks, temporary tables and the statements of PREPARE."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from contextlib import ExitStack, closing
 import psycopg
 import pytest
 
-from shardforge.sql.session.restorable import COUNT_MAX
 from shardforge.testing import Cluster, cluster
 from tests.e2e.waiting import until
 
@@ -66,7 +65,7 @@ def test_an_idle_session_keeps_its_locks_its_tables_and_its_statements(three: Th
     until(lambda: one(newcomer, "SELECT pg_try_advisory_lock(7)") and one(newcomer, TEMPORARY) == 0)
 
 
-def test_a_transaction_is_replayed_over_what_the_session_had_before_it(three: Three) -> None:
+def test_a_transaction_goes_on_with_what_the_session_had_before_it(three: Three) -> None:
     client, other = three.others()
     client.execute("SELECT pg_advisory_lock(1); CREATE TEMP TABLE before AS SELECT 1 AS a")
     with client.transaction():
@@ -96,7 +95,7 @@ def test_what_the_clients_of_the_lost_node_had_is_freed(three: Three) -> None:
     client, _ = three.others()
     three.connect(three.nodes.serving).execute("SELECT pg_advisory_lock(1); CREATE TEMP TABLE mine (a int)")
     three.lose_leader()
-    assert one(client, "SELECT pg_try_advisory_lock(1)")
+    until(lambda: one(client, "SELECT pg_try_advisory_lock(1)"))
     until(lambda: one(client, TEMPORARY) == 0)
 
 
@@ -108,20 +107,14 @@ def test_a_temporary_table_that_is_made_at_the_next_leader_hides_another(three: 
     assert [one(client, "SELECT v FROM t WHERE id = 1") for _ in range(3)] == ["temporary"] * 3
 
 
-def test_a_session_ends_that_cannot_keep_what_it_has(three: Three) -> None:
-    _, node = (node for node in three.nodes.nodes if node != three.nodes.serving)
-    three.connect(node).execute("CREATE TABLE gone (a int)")
-    clients = [
-        three.connect(node).execute(sql).connection
-        for sql in (
-            "LISTEN news",
-            "DECLARE held CURSOR WITH HOLD FOR SELECT 1",
-            "BEGIN; SELECT pg_advisory_lock(-1)",
-            f"SELECT pg_advisory_lock(n) FROM generate_series(0, {COUNT_MAX}) n",
-            "PREPARE late AS SELECT a FROM gone; DROP TABLE gone",
-        )
-    ]
+def test_only_a_listener_ends_with_a_node_that_may_have_notified(three: Three) -> None:
+    client, listener = three.others()
+    listener.execute("LISTEN news")
+    three.connect(three.nodes.serving).execute("NOTIFY news")
+    client.execute("DECLARE held CURSOR WITH HOLD FOR SELECT 7")
+    client.execute("BEGIN; SELECT pg_advisory_lock(n) FROM generate_series(1, 300) n")
     three.lose_leader()
-    for client in clients:
-        with pytest.raises(psycopg.errors.AdminShutdown):
-            client.execute("SELECT 1")
+    with pytest.raises(psycopg.errors.AdminShutdown):
+        listener.execute("SELECT pg_sleep(30)")
+    assert one(client, "FETCH held") == 7
+    assert one(client, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'") == 300

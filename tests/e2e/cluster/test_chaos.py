@@ -1,4 +1,4 @@
-"""Money is moved, numbers are inserted and lists appended to while real nodes are killed, paused and cut off.
+"""The simulator's workloads run on every node while real nodes are killed, paused and cut off.
 
 `make chaos-soak` does the same for a quarter of an hour.
 """
@@ -15,7 +15,7 @@ from tests.e2e.partitions import partitionable
 pytestmark = pytest.mark.e2e
 
 
-KINDS = ("kill the leading", "cut the leading", "pause", "split")
+KINDS = ("kill the controller", "cut the controller", "pause", "split")
 
 
 def test_nothing_is_wrong_while_nodes_are_disturbed(tmp_path: Path) -> None:

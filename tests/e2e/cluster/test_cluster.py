@@ -1,4 +1,4 @@
-"""A cluster of real processes: it grows, serves on every node, survives its leading node, and shrinks."""
+"""A cluster of real processes: it grows, serves on every node, survives its controller, and shrinks."""
 
 from __future__ import annotations
 
@@ -127,13 +127,13 @@ def change_many_rows(cluster: ClusterProcesses, table: str) -> None:
         assert found == (60000, 1800030000)
 
 
-def test_kills_of_the_leading_node_lose_nothing_acknowledged(cluster: ClusterProcesses) -> None:
+def test_kills_of_the_controller_lose_nothing_acknowledged(cluster: ClusterProcesses) -> None:
     pauses = failover_harness.run(cluster, kills=3, writers=3)
     assert len(pauses) == 3
 
 
 @pytest.mark.parametrize("how", ["killed", "frozen"])
-def test_clients_of_other_nodes_get_no_error_when_the_leading_node_is_lost(cluster: ClusterProcesses, how: str) -> None:
+def test_clients_of_other_nodes_get_no_error_when_the_controller_is_lost(cluster: ClusterProcesses, how: str) -> None:
     with cluster.connect() as connection:
         connection.execute("DROP TABLE IF EXISTS book, author")
         connection.execute("CREATE TABLE author (id serial PRIMARY KEY, books int)")

@@ -81,7 +81,7 @@ def test_an_observer_holds_everything_and_is_not_missed(cluster: ClusterProcesse
     assert "never" in shown(cluster, "nodes")
     assert str(OBSERVER) in shown(cluster, "shards")
 
-    with observer.connect() as connection:  # passed on
+    with observer.connect() as connection:
         connection.execute("UPDATE t SET v = v + 1")
         assert connection.execute("SELECT sum(v) FROM t").fetchone() == (12507500,)
         reads, v = figures(port)["shardforge_replica_reads_total"], 0
@@ -90,6 +90,8 @@ def test_an_observer_holds_everything_and_is_not_missed(cluster: ClusterProcesse
                 v += 1
                 elsewhere.execute("UPDATE t SET v = %s WHERE id = 1", [-v])
                 assert connection.execute("SELECT v FROM t WHERE id = 1").fetchone() == (-v,)
+                assert connection.execute("SELECT min(v) FROM t WHERE id < 4000").fetchone() == (-v,)
+                assert v < 1000, "the observer reads its own replicas"
             elsewhere.execute("UPDATE t SET v = 2 WHERE id = 1")
     verified = cluster.verify()
     assert all({r["node"] for r in shard["replicas"]} == {1, 2, 3, OBSERVER} for shard in verified["shards"])

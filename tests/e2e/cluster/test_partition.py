@@ -55,7 +55,7 @@ def check_minority(server: ServerProcess, table: str) -> None:
 def test_a_minority_reads_only_and_comes_back_by_itself(cluster: ClusterProcesses, network: Network) -> None:
     cluster.grow(3)
     with load(cluster, movers=1, appenders=2) as clients:
-        for led in (True, False):  # the leading node is cut off, and then another
+        for led in (True, False):  # the controller is cut off, and then another
             clients.go_on()
             serving = cluster.serving()
             cut = serving if led else serving % 3 + 1

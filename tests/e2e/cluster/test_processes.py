@@ -5,35 +5,48 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import socket
 from collections.abc import Iterator
+from http.client import HTTPConnection
 from pathlib import Path
 from threading import Thread
 
 import psycopg
 import pytest
 
+import shardforge
 from shardforge.cli.cluster import ask_status
 from shardforge.errors import DatabaseError
-from tests.e2e.servers import ServerProcess
+from tests.e2e.machines import copies, give, processes, runs
+from tests.e2e.servers import ServerProcess, free_port
 from tests.e2e.waiting import until
 from tests.peers import Authority
 
 pytestmark = pytest.mark.e2e
 
 SECONDS_MAX = 60
+CONNECTIONS_MAX = 9
+METRICS_PORT = "SHARDFORGE_MONITORING_METRICS_PORT"
 Client = psycopg.Connection[tuple[object, ...]]
 
 
 @pytest.fixture(scope="module")
 def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]:
-    """Two processes in a fresh directory; clients use TLS."""
+    """Two processes in a fresh directory, each with a shard of rows; clients use TLS."""
     folder = tmp_path_factory.mktemp("machine")
     certificate, key = Authority(folder).certificate("server")
     tls = {"SHARDFORGE_SECURITY_TLS_CERTIFICATE": str(certificate), "SHARDFORGE_SECURITY_TLS_KEY": str(key)}
-    made = ServerProcess(folder, settings=tls, arguments=("--processes", "2"))
+    settings = {
+        "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "2",
+        "SHARDFORGE_SQL_MAX_CONNECTIONS": str(CONNECTIONS_MAX),
+        METRICS_PORT: str(until(two_free_ports)),
+    }
+    made = ServerProcess(folder, settings=tls | settings, arguments=("--processes", "2"))
     made.start()
     try:
         until(lambda: len(alive(made)) == 2)
+        give(made, 2, 2)
+        give(made, 1, 1)
         yield made
     finally:
         children = processes(made) if made.process is not None else {}
@@ -41,23 +54,12 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]
         until(lambda: not any(map(runs, children.values())))
 
 
-def processes(machine: ServerProcess) -> dict[int, int]:
-    """The process ids, by the processes' numbers."""
-    assert machine.process is not None
-    parent = machine.process.pid
-    found = {}
-    for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
-        with contextlib.suppress(OSError, IndexError):
-            found[int(Path(f"/proc/{child}/comm").read_text().split()[1])] = int(child)
-    return found
-
-
-def runs(process: int) -> bool:
-    """Whether a process is there, and no corpse."""
-    try:
-        return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
+def two_free_ports() -> int:
+    """The first of two that follow each other; 0: try again."""
+    port = free_port()
+    with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port + 1)):
+        return port
+    return 0
 
 
 def alive(machine: ServerProcess) -> list[int]:
@@ -149,12 +151,41 @@ def cancelled(waiting: Client, holding: Client) -> None:
         cancelling.join()
 
 
+def test_the_machine_has_one_copy_of_each_shard(machine: ServerProcess) -> None:
+    until(lambda: copies(machine) == [0, 1, 2])
+    status = ask_status(machine.advertised)
+    assert {shard["id"]: shard["voters"] + shard["learners"] for shard in status["shards"]} == {0: [1], 1: [1], 2: [2]}
+    assert not status["under_replicated_shards"]
+
+
+def metrics(port: int) -> str:
+    with contextlib.closing(HTTPConnection("127.0.0.1", port, timeout=SECONDS_MAX)) as connection:
+        connection.request("GET", "/metrics")
+        return connection.getresponse().read().decode()
+
+
+def test_the_limit_of_connections_and_the_metrics_are_the_machines(machine: ServerProcess) -> None:
+    port = int(machine.settings[METRICS_PORT])
+    idle = {f'shardforge_connections{{node="{node}"}} 0.0' for node in (1, 2)}
+    until(lambda: idle <= set(metrics(port).splitlines()))
+    assert metrics(port).count("# TYPE shardforge_statement_seconds histogram") == 1
+    assert "shardforge_connections 0.0" in metrics(port + 1)
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(machine.connect()) for _ in range(CONNECTIONS_MAX)]
+        assert {home(machine, client) for client in clients} == {1, 2}
+        with pytest.raises(psycopg.OperationalError, match="too many clients"):
+            machine.connect()
+    until(lambda: idle <= set(metrics(port).splitlines()))
+
+
 def test_a_process_that_is_killed_ends_its_own_sessions_and_comes_back(machine: ServerProcess) -> None:
     one, two = one_on_each(machine)
+    two.execute("SELECT pg_advisory_lock(1)")
     os.kill(processes(machine)[2], signal.SIGKILL)
     with pytest.raises(psycopg.OperationalError):
         two.execute("SELECT 1")
     assert one.execute("SELECT count(*) FROM t").fetchone() == (100,)
+    one.execute("SELECT pg_advisory_lock(1)")
     one.close()
     one, two = one_on_each(machine)
     two.execute("SET application_name = 'kept'")
@@ -181,11 +212,16 @@ def test_the_processes_end_with_their_parent_and_one_process_goes_on_with_the_da
     machine.kill()
     until(lambda: not any(map(runs, children.values())))
 
-    machine.arguments = ()
+    with pytest.raises(DatabaseError, match="there are shards in process_2"):
+        shardforge.connect(machine.data)
+
+    machine.arguments, machine.port = (), free_port()  # the processes find each other at new ports too
+    del machine.settings[METRICS_PORT]
     machine.start()
     with machine.connect() as client:
         assert client.execute("SELECT count(*) FROM t").fetchone() == (101,)
-    until(lambda: not (machine.data / "process_2").exists())
+    until(lambda: not any(machine.data.glob("process_*")))
+    assert copies(machine) == [0, 1, 2]
     assert alive(machine) == [1]
     assert machine.stop() == 0
 

@@ -1,37 +1,43 @@
 """Random disturbances of real processes under load: kills, pauses, cuts, restarts; replicas are compared after each.
 
-    python -m tests.e2e.harnesses.chaos [--nodes 3] [--rounds 50] [--seed 1] [--only replace]
+    python -m tests.e2e.harnesses.chaos [--nodes 5] [--rounds 50] [--seed 1] [--only kill,pause,cut]
 
-Clients insert, count, move money between accounts of several shards, and append to lists; `load` and `lists` say what
-is checked. A node that was paused believes for a moment that it still leads: what it answers then must not be of the
-past.
+Every node has clients of the simulator's workloads (`workloads`), whose checkers judge the histories. The summary tells
+what the clients of the other nodes felt when one node was disturbed: their pauses, and their errors.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import random
 import signal
 import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from statistics import median
 
 from tests.e2e.clusters import ClusterProcesses
-from tests.e2e.load import load
+from tests.e2e.harnesses.workloads import Workloads
 from tests.e2e.partitions import Network, partitionable
 
 SETTINGS = {
     "SHARDFORGE_SECURITY_AUTHENTICATION": "trust",
     "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "4",
+    "SHARDFORGE_SHARDING_STRATEGY": "hash",
     "SHARDFORGE_REPLICATION_DOWN_AFTER_SEC": "3",
     "SHARDFORGE_RAFT_MAX_LOG_ENTRIES": "1000",
     "SHARDFORGE_RAFT_SNAPSHOT_INTERVAL_ENTRIES": "200",
 }
 """Logs so short that a node which was away needs a snapshot; spare nodes soon take the place of a silent one."""
-PAUSE_SECONDS = (0.1, 4.0)
+PAUSE_SECONDS = (0.1, 6.0)
+"""The longer ones let a node be declared dead."""
+HISTORY_ROUNDS = 10
+"""Histories are judged after so many rounds and begin anew, since the checkers' work grows faster than they do."""
 SPLITTING_SECONDS = (0.3, 1.5)
 """When a command that was just begun asks the cluster, and is answered."""
 
@@ -43,23 +49,25 @@ class Chaos:
         self._cluster = cluster
         self._network = network
         self._random = choice
+        self.disturbed: set[int] = set()
+        """The nodes that the present round has touched."""
         self.kinds: dict[str, Callable[[], None]] = {
-            "kill the leading node": lambda: self._kill([self._cluster.serving()]),
+            "kill the controller": lambda: self._kill([self._cluster.serving()]),
             "kill any node": lambda: self._kill([self._any()]),
             "kill two nodes": lambda: self._kill(self._random.sample(self._all, 2)),
             "kill all nodes": lambda: self._kill(self._all),
-            "pause the leading node": lambda: self._hold([self._cluster.serving()]),
+            "pause the controller": lambda: self._hold([self._cluster.serving()]),
             "pause any node": lambda: self._hold([self._any()]),
             "pause two nodes": lambda: self._hold(self._random.sample(self._all, 2)),
-            "cut the leading node off": lambda: self._cut(self._cluster.serving()),
+            "cut the controller off": lambda: self._cut(self._cluster.serving()),
             "cut any node off": lambda: self._cut(self._any()),
             "cut all nodes off": self._cut_all,
-            "restart the leading node": lambda: self._restart(self._cluster.serving()),
+            "restart the controller": lambda: self._restart(self._cluster.serving()),
             "restart any node": lambda: self._restart(self._any()),
-            "replace the leading node": lambda: self._replace(self._cluster.serving()),
+            "replace the controller": lambda: self._replace(self._cluster.serving()),
             "replace any node": lambda: self._replace(self._any()),
             "split a shard": lambda: self._split([]),
-            "split a shard and kill the leading node": lambda: self._split([self._cluster.serving()]),
+            "split a shard and kill the controller": lambda: self._split([self._cluster.serving()]),
             "split a shard and kill any node": lambda: self._split([self._any()]),
             "split a shard and kill all nodes": lambda: self._split(self._all),
         }
@@ -75,6 +83,7 @@ class Chaos:
         time.sleep(self._random.uniform(*PAUSE_SECONDS))
 
     def _kill(self, numbers: list[int]) -> None:
+        self.disturbed.update(numbers)
         for number in numbers:
             self._cluster.nodes[number].kill()
         self._while()
@@ -82,6 +91,7 @@ class Chaos:
             self._cluster.nodes[number].start()
 
     def _hold(self, numbers: list[int]) -> None:
+        self.disturbed.update(numbers)
         for number in numbers:
             self._cluster.nodes[number].send(signal.SIGSTOP)
         self._while()
@@ -89,17 +99,20 @@ class Chaos:
             self._cluster.nodes[number].send(signal.SIGCONT)
 
     def _cut(self, number: int) -> None:
+        self.disturbed.add(number)
         self._network.cut_off(number, set(self._all) - {number})
         self._while()
         self._network.heal()
 
     def _cut_all(self) -> None:
+        self.disturbed.update(self._all)
         for number in self._all:
             self._network.cut_off(number, {other for other in self._all if other > number})
         self._while()
         self._network.heal()
 
     def _restart(self, number: int) -> None:
+        self.disturbed.add(number)
         node = self._cluster.nodes[number]
         assert node.stop() == 0
         self._while()
@@ -109,6 +122,7 @@ class Chaos:
         """A new node joins, and one leaves while another is killed."""
         self._cluster.add()
         lost = self._random.choice([n for n in self._all if n != number])
+        self.disturbed.update((number, lost, self._all[-1]))
         if self._random.random() < 0.5:
             self._cluster.nodes[lost].kill()
             self._cluster.nodes[lost].start()
@@ -139,6 +153,61 @@ class Chaos:
         asked.wait(timeout=90)
 
 
+class Summary:
+    """The pauses and errors of all rounds."""
+
+    def __init__(self) -> None:
+        self.done: Counter[str] = Counter()
+        self._pauses: dict[str, list[float]] = defaultdict(list)
+        self._errors: dict[str, Counter[str]] = defaultdict(Counter)
+
+    def add(self, what: str, disturbed: set[int], pauses: list[float], errors: Counter[tuple[int, str, str]]) -> None:
+        """Count one round."""
+        one = len(disturbed) <= 1
+        if one:
+            self._pauses[what.split()[0]] += pauses
+        for (node, workload, state), times in errors.items():
+            if one and node not in disturbed:
+                self._errors[f"other nodes, {workload}"][state] += times
+            else:
+                self._errors["the disturbed node" if one else "all nodes, while several were disturbed"][state] += times
+
+    def show(self) -> None:
+        """Print it."""
+        print(f"nothing is wrong with these operations: {dict(self.done)}")
+        for kind, pauses in sorted(self._pauses.items()):
+            print(f"pauses at other nodes, {kind}: median {median(pauses):.2f} s, worst {max(pauses):.2f} s")
+        for where, errors in sorted(self._errors.items()):
+            print(f"errors at {where}: {dict(sorted(errors.items()))}")
+
+
+async def _round(cluster: ClusterProcesses, chaos: Chaos, what: str, clients: Workloads, summary: Summary) -> str:
+    chaos.disturbed.clear()
+    began = time.monotonic()
+    await asyncio.to_thread(chaos.kinds[what])
+    healed = time.monotonic()
+    await clients.all_write()
+    resumed, pauses = time.monotonic() - healed, clients.pauses(began, chaos.disturbed)
+    await asyncio.to_thread(cluster.settle)
+    shards = (await asyncio.to_thread(cluster.verify))["shards"]
+    summary.add(what, chaos.disturbed, pauses, clients.take_errors())
+    return (
+        f"{what} {sorted(chaos.disturbed)} for {healed - began:.1f} s: others paused {max(pauses, default=0):.2f} s, "
+        f"all wrote {resumed:.1f} s later, the replicas of {len(shards)} shards are equal"
+    )
+
+
+async def _rounds(cluster: ClusterProcesses, chaos: Chaos, kinds: Sequence[str], choice: random.Random) -> None:
+    summary = Summary()
+    for first in range(0, len(kinds), HISTORY_ROUNDS):
+        clients = Workloads(cluster, f"from_round_{first + 1}", choice)
+        await clients.begin()
+        for number, what in enumerate(kinds[first : first + HISTORY_ROUNDS], first + 1):
+            print(f"round {number}: {await _round(cluster, chaos, what, clients, summary)}", flush=True)
+        summary.done.update(await clients.judge())
+    summary.show()
+
+
 def run(folder: Path, network: Network, *, nodes: int, rounds: int, seed: int, only: Sequence[str] = ("",)) -> None:
     """Disturb a cluster again and again, by kinds that have each word of `only` in turn.
 
@@ -149,33 +218,9 @@ def run(folder: Path, network: Network, *, nodes: int, rounds: int, seed: int, o
     try:
         cluster.grow(nodes)
         chaos = Chaos(cluster, network, choice)
-        with load(cluster, writers=2, readers=1, movers=2, appenders=3) as clients:
-            for number in range(1, rounds + 1):
-                word = only[number % len(only)]
-                what = choice.choice(sorted(kind for kind in chaos.kinds if word in kind))
-                chaos.kinds[what]()
-                clients.knows(cluster.dsn)
-                began = time.monotonic()
-                clients.go_on()
-                resumed = time.monotonic() - began
-                cluster.settle()
-                settled = time.monotonic() - began
-                verified = cluster.verify()
-                entries = sum(shard["index"] for shard in verified["shards"])
-                print(
-                    f"round {number}: {what}: served after {resumed:.1f} s, settled after {settled:.1f} s, "
-                    f"equal at {entries} entries in {len(verified['shards'])} shards",
-                    flush=True,
-                )
-                clients.check_so_far()
-            clients.end()
-            cluster.settle()
-            clients.check()
-            transactions = sum(len(one.transactions) for one in clients.appenders)
-            print(
-                f"nothing wrong with {transactions} transactions over lists and all else;"
-                f" clients were told {dict(clients.told)}"
-            )
+        words = [only[number % len(only)] for number in range(rounds)]
+        kinds = [choice.choice(sorted(kind for kind in chaos.kinds if word in kind)) for word in words]
+        asyncio.run(_rounds(cluster, chaos, kinds, choice))
     finally:
         cluster.kill()
 
@@ -183,9 +228,9 @@ def run(folder: Path, network: Network, *, nodes: int, rounds: int, seed: int, o
 def main() -> None:
     """Run from the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--rounds", type=int, default=50)
-    parser.add_argument("--only", default="", help="What the disturbances are to have in their names.")
+    parser.add_argument("--only", default="", help="Words that the disturbances have in their names, in turn.")
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     folder = tempfile.mkdtemp(prefix="shardforge-chaos-")
@@ -197,7 +242,7 @@ def main() -> None:
             nodes=options.nodes,
             rounds=options.rounds,
             seed=options.seed,
-            only=(options.only,),
+            only=options.only.split(","),
         )
 
 

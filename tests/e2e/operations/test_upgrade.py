@@ -1,9 +1,13 @@
-"""A cluster of the released version is upgraded node by node, and takes every kind of write meanwhile."""
+"""A cluster of a released version is stopped and started with this one. Nodes of the two refuse each other."""
 
 from __future__ import annotations
 
 import hashlib
+import json
+import os
 import subprocess
+import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import psycopg
@@ -11,6 +15,7 @@ import pytest
 
 from shardforge.storage.layout import DataDirectory
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
 from tests.paths import ROOT
 
@@ -44,21 +49,46 @@ def check(connection: psycopg.Connection, stage: int) -> None:
     assert connection.execute(f"SELECT s, a FROM t{stage} WHERE id = 0").fetchone() == (LARGE, [None, *range(ROWS)])
 
 
-def test_nothing_is_lost_at_any_stage(tmp_path: Path, released: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def has_three_voters(node: ServerProcess) -> bool:
+    """Asked by the node's own release."""
+    command = [sys.executable, "-m", "shardforge", "cluster", "status", "--json", "--host", node.advertised]
+    said = subprocess.run(command, env={**os.environ, **node.settings}, capture_output=True, check=False).stdout
+    return bool(said) and {len(shard["voters"]) for shard in json.loads(said)["shards"]} == {3}
+
+
+def upgrade(node: ServerProcess) -> None:
+    node.settings = {name: value for name, value in node.settings.items() if name != "PYTHONPATH"}
+    node.start()
+
+
+def logged(node: ServerProcess, text: str) -> bool:
+    return text in (node.data / "logs" / "system.log").read_text()
+
+
+@pytest.mark.parametrize("end", [ServerProcess.stop, ServerProcess.kill])
+def test_nothing_is_lost(
+    end: Callable[[ServerProcess], object], tmp_path: Path, released: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = ClusterProcesses(tmp_path, settings={"PYTHONPATH": str(released)})
     try:
-        cluster.grow(3)
+        *others, early = (cluster.add() for _ in range(3))
+        until(lambda: has_three_voters(early))
         monkeypatch.setenv("PGPASSWORD", "a good one")
         with cluster.connect() as connection:
             connection.execute("ALTER ROLE shardforge PASSWORD 'a good one'")
-        for stage in range(4):
-            if stage:
-                node = cluster.nodes[stage]
-                assert node.stop() == 0
-                node.settings = {name: value for name, value in node.settings.items() if name != "PYTHONPATH"}
-                node.start()
-                cluster.settle()
-            with cluster.connect() as connection:
+            write(connection, 0)
+        end(early)
+        upgrade(early)
+        until(lambda: logged(early, "stop all nodes") and any(logged(node, "speaks versions 3") for node in others))
+        with others[0].connect() as connection:
+            write(connection, 1)  # the upgraded node gets this from the others' logs
+        for node in others:
+            end(node)
+        for node in others:
+            upgrade(node)
+        cluster.settle()
+        for stage, node in enumerate(cluster.nodes.values(), start=2):
+            with node.connect() as connection:
                 write(connection, stage)
                 for earlier in range(stage + 1):
                     check(connection, earlier)

@@ -15,7 +15,6 @@ QUICK = ("changes", "foreign_keys", "samples", "tablefunc")
 SCRIPTS = [
     pytest.param(path.read_text().splitlines(), id=path.stem, marks=() if path.stem in QUICK else pytest.mark.slow)
     for path in sorted(Path(__file__).parent.glob("*/*.jsonl"))
-    if path.stem != "read_only"  # the leader does not hear of a query without tables, and lets modes change after it
 ]
 
 

@@ -70,7 +70,7 @@ def test_nodes_that_are_not_to_vote_or_do_not_answer_are_refused() -> None:
 def test_scattering_makes_bytes_even_to_a_shard() -> None:
     shards = [shard(1, 2, 3, number=number) for number in range(1, 9)]
     homes = {one.id: set(one.members.voters) for one in shards}
-    for move in scattering(view(1, 2, 3, 4, 5, localities=FLAT), shards, {}, SERVING).moves:
+    for move in scattering(view(1, 2, 3, 4, 5, localities=FLAT), shards, {}).moves:
         assert move.source in homes[move.shard]
         assert move.target not in homes[move.shard], "moves of one shard fit together"
         homes[move.shard] = homes[move.shard] - {move.source} | {move.target}
@@ -81,14 +81,14 @@ def test_scattering_makes_bytes_even_to_a_shard() -> None:
 def test_scattering_counts_what_moves_already_and_leaves_it_alone() -> None:
     shards = [shard(1, 2, 3, number=number) for number in range(1, 5)]
     under_way = {ShardId(1): moved(1, 4, 1), ShardId(2): moved(2, 4, 2)}
-    found = scattering(view(1, 2, 3, 4, localities=FLAT), shards, under_way, SERVING)
+    found = scattering(view(1, 2, 3, 4, localities=FLAT), shards, under_way)
     assert [move.shard for move in found.moves] == [3]
     assert found.moves[0].source == 3
 
 
 def test_scattering_leaves_the_meta_shard_and_keeps_zones_apart() -> None:
     shards = [shard(1, 2, 3, number=number) for number in range(7)]
-    found = scattering(view(), shards, {}, SERVING)
+    found = scattering(view(), shards, {})
     assert META_SHARD not in {move.shard for move in found.moves}
     zones = {1: 4, 2: 5, 3: 6}
     assert found.moves
@@ -96,11 +96,11 @@ def test_scattering_leaves_the_meta_shard_and_keeps_zones_apart() -> None:
 
 
 def test_scattering_hands_over_leaderships_whatever_the_threshold() -> None:
-    seen = view(1, 2, 3, 4, localities=FLAT)
-    shards = [
-        shard(2, 3, 4, leader=leader, mib=0, number=number) for number, leader in ((1, 2), (2, 2), (3, 3), (4, 2))
-    ]
-    shards.append(shard(1, 2, 3, leader=3, mib=0, number=5))
-    found = scattering(seen, shards, {}, SERVING)
-    assert found.transfers[0] == Transfer(ShardId(5), NodeId(3), SERVING)
-    assert [(t.source, t.target) for t in found.transfers[1:]] == [(2, 4)]
+    shards = [shard(1, 2, 3, leader=leader, number=n) for n, leader in enumerate([1, 2, 3] * 20 + [2, 2, 3], start=1)]
+    assert scattering(view(1, 2, 3), shards, {}) == ([], [Transfer(ShardId(2), NodeId(2), NodeId(1))])
+
+
+def test_scattering_spreads_small_shards_by_their_number() -> None:
+    shards = [shard(1, mib=0, number=number) for number in range(1, 9)]
+    moves = scattering(view(1, 2, 3, 4, localities=FLAT, factor=1), shards, {}).moves
+    assert sorted(move.target for move in moves) == [2, 2, 3, 3, 4, 4]

@@ -7,10 +7,11 @@ from dataclasses import replace
 from shardforge.cluster.members import Member, admit, decode_member, encode_member
 from shardforge.ids import NodeId
 from shardforge.node.membership.join import JoinRequest
-from shardforge.node.reports import NodeReport, pack, unpack
+from shardforge.node.reports import NodeReport
+from shardforge.shard.calls import pack, unpack
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, running_node
-from tests.unit.node.test_serving_terms import Three, on_three, until
+from tests.three_nodes import Three, on_three, until
 
 
 def test_who_joins_says_where_it_stands_and_may_say_otherwise_when_it_asks_again():

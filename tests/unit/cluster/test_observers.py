@@ -12,9 +12,10 @@ from shardforge.cluster.status import NodeStatus, ShardStatus, document
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.membership.join import JoinRequest
-from shardforge.node.reports import AddressBook, pack, unpack
+from shardforge.node.reports import AddressBook
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.raft.messages import ConfState
+from shardforge.shard.calls import pack, unpack
 from shardforge.shard.descriptor import Span
 
 FACTOR = 3

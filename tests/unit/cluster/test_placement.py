@@ -159,7 +159,6 @@ def transfers(
     seen: View,
     *shards: ShardState,
     goals: dict[ShardId, Goal] | None = None,
-    prefer: int = 0,
     resting: tuple[int, ...] = (),
     room: int = 9,
 ) -> list[Transfer]:
@@ -167,7 +166,6 @@ def transfers(
         seen,
         shards,
         goals or {},
-        prefer=NodeId(prefer) if prefer else None,
         threshold=0.2,
         resting={ShardId(n) for n in resting},
         room=room,
@@ -178,15 +176,14 @@ def test_a_leader_that_is_to_go_hands_over_first() -> None:
     leaving = shard(1, 2, 3)
     goals = {leaving.id: Goal(nodes(2, 3, 4), nodes())}
     assert transfers(view(), leaving, goals=goals, resting=(1,), room=0) == [Transfer(leaving.id, NodeId(1), NodeId(2))]
-    assert transfers(view(silent=(2,)), leaving, goals=goals, prefer=3)[0].target == 3
+    assert transfers(view(silent=(2,)), leaving, goals=goals)[0].target == 3
 
 
-def test_a_preferred_node_leads_what_it_votes_in() -> None:
-    shards = shard(1, 2, 3), shard(4, 5, 6, number=2), shard(1, 2, 3, number=0)
-    assert transfers(view(), *shards, prefer=2) == [Transfer(ShardId(1), NodeId(1), NodeId(2))]
-    assert transfers(view(), *shards, prefer=2, resting=(1,)) == []
-    [spread] = transfers(view(silent=(2,)), *shards, prefer=2)
-    assert spread.target == 3, "as if nobody were preferred"
+def test_the_controller_leads_the_only_data_shard() -> None:
+    shards = shard(1, 2, 3, load=9000), shard(1, 2, 3, number=0, leader=2)
+    assert transfers(view(), *shards) == [Transfer(ShardId(1), NodeId(1), NodeId(2))]
+    assert transfers(view(), *shards, resting=(1,)) == []
+    assert transfers(view(), shard(1, 2, 3, load=9000, leader=2), shards[1]) == []
 
 
 def test_load_is_spread_until_a_transfer_would_only_turn_it_round() -> None:

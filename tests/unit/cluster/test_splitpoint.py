@@ -74,7 +74,7 @@ def test_a_boundary_at_the_edge_of_the_span_is_none() -> None:
 
 def test_requests_halve_between_shard_keys() -> None:
     rolled = random.Random(1)
-    sample = sorted(b"g" + rolled.randbytes(2) + b"key" for _ in range(256))
+    sample = [b"g" + rolled.randbytes(2) + b"key" for _ in range(256)]
     at = halving(sample, b"g", b"h")
     assert at is not None
     assert len(at) <= 3
@@ -83,7 +83,7 @@ def test_requests_halve_between_shard_keys() -> None:
 
 
 def test_requests_for_a_part_of_the_keys_are_cut_there() -> None:
-    sample = sorted(b"h%05d" % (n % 40) for n in range(200))
+    sample = [b"h%05d" % (n % 40) for n in range(200)]
     at = halving(sample, b"h", b"i")
     assert at is not None
     assert sum(key < at for key in sample) == 100
@@ -91,10 +91,14 @@ def test_requests_for_a_part_of_the_keys_are_cut_there() -> None:
 
 def test_what_is_asked_of_one_shard_key_is_not_torn_apart() -> None:
     hot = [b"g\x10\x20" + bytes([n]) for n in range(200)]
-    assert halving(sorted([*hot, b"g\x11\x00z", b"g\x01\x00a"]), b"g", b"h") is None
+    assert halving([*hot, b"g\x11\x00z", b"g\x01\x00a"] * 4, b"g", b"h") is None
     assert halving([b"h7"] * 200, b"h", b"i") is None, "one key"
     assert halving([], b"h", b"i") is None
     aside = [b"g\x50\x00" + bytes([n]) for n in range(190)]
-    balanced = halving(sorted(hot + aside), b"g", b"h")
+    balanced = halving((hot + aside) * 4, b"g", b"h")
     assert balanced == b"g\x50"
-    assert halving(sorted(hot + aside), b"g\x50", b"h") is None, "the boundary is not inside"
+    assert halving((hot + aside) * 4, b"g\x50", b"h") is None, "the boundary is not inside"
+
+
+def test_keys_that_only_grow_are_not_cut() -> None:
+    assert halving([b"r%05d" % n for n in range(500)], b"r", b"s") is None

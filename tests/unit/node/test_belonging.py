@@ -6,16 +6,17 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from shardforge.txn.closed import Closed
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.node.agent import REPORT
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.membership.address import ANNOUNCE, Announcement
-from shardforge.node.reports import AddressBook, pack, unpack
-from shardforge.txn.closed import Closed
+from shardforge.node.reports import AddressBook
+from shardforge.shard.calls import pack, unpack
 from tests.asynchronous import given_by
-from tests.unit.node.test_serving_terms import Three, on_three, until
+from tests.three_nodes import Three, on_three, until
 
 
 async def told(three: Three, asked: int, about: int) -> str:

@@ -1,4 +1,4 @@
-"""Damaged data on the leading node: transactions wait until they are repaired, and go on."""
+"""Damaged data on a node: transactions wait until they are repaired, and go on."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.node import Node
 from shardforge.storage.memory import MemoryEngine
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
-from tests.unit.node.test_serving_terms import FAST, Three, on_three, until
+from tests.three_nodes import FAST, Three, on_three, until
 
 CALM = replace(FAST, raft=replace(FAST.raft, election_timeout_ms=400))
 
@@ -19,9 +19,9 @@ CALM = replace(FAST, raft=replace(FAST.raft, election_timeout_ms=400))
 def on_calm_three(test: Callable[[Three], Awaitable[None]]) -> None:
     """Leaders change only if somebody wants that, however busy the machine is."""
     with (
-        patch("tests.unit.node.test_serving_terms.FAST", CALM),
+        patch("tests.three_nodes.FAST", CALM),
         patch("shardforge.shard.repair.online.SECONDS_MAX", 60.0),
-        patch("shardforge.txn.participant.REPLACED_SECONDS", 60.0),
+        patch("shardforge.shard.leader.leader.REPLACED_SECONDS", 60.0),
     ):
         on_three(test)
 
@@ -55,5 +55,5 @@ async def test_transactions_wait_for_damaged_data_and_go_on(three: Three):
     assert await run(session, "SELECT a FROM u") == [(1,)]
     assert node.host is not None
     await until(lambda: all(replica.damage is None for replica in node.host.replicas))
-    assert node.instance is served, "it goes on leading"
+    assert node.instance is served, "it goes on serving"
     assert node.host.find(META_SHARD).led_term

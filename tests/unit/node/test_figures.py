@@ -12,7 +12,7 @@ from shardforge.node.metrics import asked_of
 from shardforge.telemetry import Labelled
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
-from tests.unit.node.test_serving_terms import Three, on_three, until
+from tests.three_nodes import Three, on_three, until
 
 SHARDS = {0, 1, 2, 3}
 

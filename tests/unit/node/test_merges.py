@@ -1,65 +1,31 @@
-"""When the leading node begins a merge: neighbours that are small together for so long, and are left alone."""
+"""When the controller begins a merge: neighbours that are small together for so long, and are left alone."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Coroutine
+from collections.abc import Collection
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any, cast
 
 from shardforge.config import Config
-from shardforge.ids import NodeId, ShardId
+from shardforge.ids import ShardId
 from shardforge.node.controller.merges import ShardMerger
-from shardforge.node.controller.overview import ShardSight
 from shardforge.ports import Clock
-from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import ShardDescriptor, Span
-from shardforge.txn.store import Store
+from shardforge.txn.shards.shardmap import ShardRow
+from tests.unit.cluster.test_placement import shard, view
 
-MIB = 1 << 20
-BOUNDS = (b"", b"h\x00\x10", b"h\x00\x20", b"h\x00\x30", b"s")
-
-
-class Done:
-    """A task that has ended."""
-
-    def done(self) -> bool:
-        return True
-
-
-class FakeStore:
-    """Notes which left ones are asked for."""
-
-    def __init__(self) -> None:
-        self.begun: list[int] = []
-        self.sticky: set[ShardId] = set()
-
-    def carry_out(self, work: Coroutine[Any, Any, None]) -> Done:
-        assert work.cr_frame is not None
-        self.begun.append(work.cr_frame.f_locals["left"])
-        work.close()
-        return Done()
-
-
-def _sight(number: int, mib: int, epoch: int = 1) -> ShardSight:
-    span = Span(BOUNDS[number - 1], BOUNDS[number])
-    descriptor = ShardDescriptor(ShardId(number), span, epoch)
-    members = ConfState(voters=(1, 2, 3))
-    return ShardSight(descriptor, members, NodeId(1), 1, 9, 9, {}, False, mib * MIB, None)
+SPAN = Span(b"a", b"b")
 
 
 class Watch:
-    """One leader term's watch, over shards of so many MiB."""
+    """A controller of three nodes, over shards of so many MiB."""
 
     def __init__(self, after: int = 60, least: int = 1) -> None:
-        config = Config().sharding
-        self.store = FakeStore()
-        self.merging = ShardMerger(
-            cast("Store", self.store),
-            cast("Clock", None),
-            replace(config, merge_after_sec=after, initial_shard_count=least),
-            lambda _: None,
-            lambda _: None,
-        )
+        config = replace(Config().sharding, merge_after_sec=after, initial_shard_count=least)
+        self.sticky: set[ShardId] = set()
+        self.controller: Any = SimpleNamespace(view=lambda: view(1, 2, 3))
+        self.merging = ShardMerger(self.controller, cast("Clock", None), config)
 
     def look(
         self,
@@ -67,11 +33,24 @@ class Watch:
         *mib: int,
         epochs: tuple[int, ...] = (1, 1, 1, 1),
         busy: Collection[ShardId] = (),
+        load: int = 0,
     ) -> list[int]:
-        self.store.begun.clear()
-        sights = [_sight(number, size, epochs[number - 1]) for number, size in enumerate(mib, start=1)]
-        self.merging.look(sights, busy, now)
-        return list(self.store.begun)
+        states = [shard(1, 2, 3, number=number, mib=size, load=load) for number, size in enumerate((0, *mib))]
+        known = [ShardDescriptor(one.id, SPAN, epochs[one.id - 1]) for one in states]
+        rows = {number: ShardRow(number, SPAN, 1, sticky=True) for number in self.sticky}
+        self.controller.map = SimpleNamespace(shards=known, whole=True, rows=rows)
+        self.controller.history = SimpleNamespace(moving=lambda: set(busy))
+        self.controller.shards = lambda: [SimpleNamespace(state=state) for state in states]
+        self.controller.now = lambda: now
+        left = self.merging.due()
+        return [] if left is None else [left]
+
+
+def test_what_was_split_for_its_load_stays_apart_while_it_is_loaded() -> None:
+    watch = Watch()
+    assert watch.look(0, 1, 1, 1, 1, load=40) == watch.look(1000, 1, 1, 1, 1, load=40) == []
+    watch.look(1001, 1, 1, 1, 1, load=2)
+    assert watch.look(1061, 1, 1, 1, 1, load=2) == [1]
 
 
 def test_neighbours_are_merged_once_they_were_small_for_long_enough() -> None:
@@ -107,10 +86,10 @@ def test_one_at_a_time_and_never_below_what_was_made_first() -> None:
 
 def test_what_was_split_by_hand_is_not_merged_by_itself() -> None:
     watch = Watch()
-    watch.store.sticky = {ShardId(2)}
+    watch.sticky = {ShardId(2)}
     watch.look(0, 1, 1)
     assert watch.look(1000, 1, 1) == []
-    watch.store.sticky.clear()
+    watch.sticky.clear()
     watch.look(1001, 1, 1)
     assert watch.look(1061, 1, 1) == [1]
 

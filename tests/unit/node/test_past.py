@@ -1,4 +1,4 @@
-"""Reads of the past, and cursors of change feeds, outlive a restart and a change of the leading node."""
+"""Reads of the past, and cursors of change feeds, outlive a restart and a change of the controller."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, running_node, session_of
-from tests.unit.node.test_serving_terms import Three, on_three, until
+from tests.three_nodes import Three, on_three, until
 from tests.unit.sql.session import test_as_of as as_of
 from tests.unit.sql.session import test_changefeed as feeds
 
@@ -61,7 +61,7 @@ async def test_they_outlive_a_restart(tmp_path: Path) -> None:
 
 
 @given_by(on_three)
-async def test_they_outlive_the_leading_node(three: Three) -> None:
+async def test_they_outlive_the_controller(three: Three) -> None:
     first = await three.serving()
     moment, cursor = await history(first)
     second = await successor(three, first)
@@ -71,18 +71,19 @@ async def test_they_outlive_the_leading_node(three: Three) -> None:
 
 
 @given_by(on_three)
-async def test_what_an_earlier_leading_node_collected_is_not_guessed(three: Three) -> None:
+async def test_what_an_earlier_controller_collected_is_not_guessed(three: Three) -> None:
     first = await three.serving()
     moment, cursor = await history(first)
-    garbage = first.instance.store.garbage
-    garbage._retention_us = 0
-    assert garbage.collect()
+    collectors = [node.services.leaders.garbage for node in three.nodes.values()]
+    for garbage in collectors:
+        garbage._retention_us = 0
+    await until(lambda: any(garbage.collect() for garbage in collectors))
     await until(lambda: any(replica.kept_from > cursor for replica in first.host.replicas))
     await assert_refused(await successor(three, first), moment, cursor, "72000")
 
 
 @given_by(on_three)
-async def test_a_definition_that_an_earlier_leading_node_changed_is_not_read_back(three: Three) -> None:
+async def test_a_definition_that_an_earlier_controller_changed_is_not_read_back(three: Three) -> None:
     first = await three.serving()
     moment, cursor = await history(first)
     await run(session_of(first), "ALTER TABLE t ADD w int")

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from copy import deepcopy
 from dataclasses import replace
 
 import pytest
 
+from shardforge.cluster.plan import plan_of
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node import Founding, Node
@@ -15,7 +17,7 @@ from shardforge.node.controller.loop import ClusterController
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
-from tests.unit.node.test_serving_terms import FAST, Three, until
+from tests.three_nodes import FAST, Three, until
 
 SECONDS_MAX = 40.0
 
@@ -35,7 +37,7 @@ class Four(Three):
         await asyncio.gather(*(node.start() for node in self.nodes.values()))
 
     async def settled(self) -> tuple[Node, ClusterController]:
-        """The leading node, once every shard has three voters and nothing changes."""
+        """The controller's node, once every shard has three voters and nothing changes."""
         serving = await self.serving()
         await until(lambda: serving.controller is not None and _at_rest(serving.controller))
         assert serving.controller is not None
@@ -44,7 +46,15 @@ class Four(Three):
 
 def _at_rest(controller: ClusterController) -> bool:
     sights = controller.shards()
-    return len(sights) == 4 and all(controller.view().settled(one.state) for one in sights)
+    view, states = controller.view(), [one.state for one in sights]
+    if controller.history.moving() or controller.history.transfers or view.ready != view.able:
+        return False
+    plan = plan_of(view, states, deepcopy(controller.history), controller._settings, controller.now())
+    return (
+        len(sights) == 4
+        and not any(plan)
+        and all(one.leader and not one.changing and controller.view().settled(one.state) for one in sights)
+    )
 
 
 class Two(Four):
@@ -198,19 +208,19 @@ async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it
     assert host is not None
     await until(lambda: host.find(shard) is None)  # the round that settled it drops it last
     monkeypatch.setattr(controller, "_round", nothing)
-    await controller._create(before.descriptor, target)
+    await controller._keeper._create(before.descriptor, target)
     learns = ConfChange((Change(ChangeKind.ADD_LEARNER, target),))
-    assert await controller._leaders.change(before.leader, shard, learns)
+    assert await controller._keeper._leaders.change(before.leader, shard, learns)
     replica = host.find(shard)
     assert replica is not None
     await until(lambda: target in replica.members.learners)
-    await controller._remove_spare({shard: old})
+    await controller._keeper.remove_spare(target, {shard}, {shard: old}, {})
     assert host.find(shard) is replica
     leaves = ConfChange((Change(ChangeKind.REMOVE, target),))
-    assert await controller._leaders.change(before.leader, shard, leaves)
+    assert await controller._keeper._leaders.change(before.leader, shard, leaves)
     async with asyncio.timeout(10):
         while host.find(shard) is not None:  # as rounds would do it
-            await controller._remove_spare({shard: old})
+            await controller._keeper.remove_spare(target, {shard}, {shard: old}, {})
             await asyncio.sleep(0.01)
 
 

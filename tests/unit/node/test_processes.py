@@ -8,18 +8,23 @@ import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from shardforge.cli.cluster_tables import nodes
 from shardforge.cluster.members import LEFT, Member, further, superseded
-from shardforge.cluster.processes import WELL_SECONDS, Restarts, divided, settings_of, surplus
+from shardforge.cluster.processes import WELL_SECONDS, Restarts, divided, settings_of
 from shardforge.config import MIB, Config, ConfigError, load
+from shardforge.errors import StorageError
 from shardforge.ids import NodeId
 from shardforge.resources import core_count
 from shardforge.server.handover import Intake, Links, Share
 from shardforge.server.listener import Callers, Listener, is_clients
+from shardforge.server.siblings import Siblings
+from shardforge.storage import process_folders
+from shardforge.storage.layout import DataDirectory, ShardMetadata
 from tests.peers import LOOPS, until
 
 STARTUP = b"\0\0\0\x08\x04\xd2\x16\x2f"
@@ -41,17 +46,19 @@ def test_memory_is_the_machines() -> None:
     assert each.storage.block_cache_size == 64 * MIB
     assert each.storage.write_buffer_size == 16 * MIB
     assert each.sql.transaction_memory == 100 * MIB
-    assert each.sql.max_connections == config.sql.max_connections, "the leading node counts all"
+    assert each.sql.max_connections == config.sql.max_connections, "they count together"
+    assert each.vectors.memory == config.vectors.memory_bytes // 4
     assert divided(config, 64).sql.transaction_memory == 16 * MIB, "no less than may be set"
 
 
-def test_a_further_process_is_an_observer_beside_the_first_one() -> None:
-    config = load(flags={("cluster", "node_id"): 7, ("monitoring", "metrics_port"): 9200})
+def test_a_further_process_is_a_node_beside_the_first_one() -> None:
+    config = load(flags={("cluster", "node_id"): 7, ("monitoring", "metrics_port"): 9200, ("cluster", "processes"): 3})
     own = settings_of(config, 3, 5434, 5432)
-    assert (own.cluster.observer, own.cluster.node_id) == (True, 0)
+    assert (own.cluster.observer, own.cluster.node_id) == (False, 0)
     assert (own.cluster.bind_address, own.cluster.advertise_address) == ("127.0.0.1:5434", "")
     assert own.cluster.data_directory == "./data/process_3"
     assert own.monitoring.metrics_port == 9202
+    assert not settings_of(config, 4, 5435, 5432).monitoring.metrics_port, "it only leaves"
 
 
 def test_others_reach_a_further_process_where_they_reach_the_first_one() -> None:
@@ -69,22 +76,56 @@ def test_a_process_that_ends_again_and_again_waits_longer() -> None:
     assert restarts.pause(1) == 0.1
 
 
-def test_folders_of_former_processes_are_known_by_their_numbers() -> None:
-    names = ["cluster", "process_2", "process_3", "process_10", "process_x", "process_", "shards"]
-    assert surplus(names, 2) == ["process_10", "process_3"]
-    assert surplus(names, 1) == ["process_10", "process_2", "process_3"]
+def directory(path: Path, *, shard: bool = False) -> Path:
+    made = DataDirectory.open(path, node_id=1, cluster_name="main")
+    if shard:
+        made.create_shard(ShardMetadata(1, b"", b"s", 1, (1,)))
+    made.close()
+    return path
+
+
+def test_folders_of_further_processes_are_known_by_their_numbers(tmp_path: Path) -> None:
+    first = directory(tmp_path / "process_7")
+    for name in ("process_10", "process_2", "process_x", "process_", "process_02", "process_3.left1"):
+        directory(first / name)
+    (first / "process_4").mkdir()  # it never joined
+    assert list(process_folders.further_folders(first)) == [2, 10]
+    assert process_folders.machine_directory(first / "process_2") == process_folders.machine_directory(first) == first
+
+
+def test_a_folder_with_a_replica_is_neither_overlooked_nor_deleted(tmp_path: Path) -> None:
+    directory(tmp_path)
+    empty = directory(tmp_path / "process_2")
+    process_folders.require_whole(tmp_path)
+    assert process_folders.retire(empty) is None
+    for count in (1, 2):
+        full = directory(tmp_path / "process_2", shard=True)
+        with pytest.raises(StorageError, match="there are shards in process_2"):
+            process_folders.require_whole(tmp_path)
+        assert process_folders.retire(full) == tmp_path / f"process_2.left{count}"
+    assert [process_folders.holds_replicas(folder) for folder in tmp_path.glob("process_*")] == [True, True]
+
+
+def test_a_process_that_has_ended_frees_its_sessions_and_is_reported_once() -> None:
+    first, second, third = Siblings.for_each_of(3)
+    for process, sessions in ((first, 1), (second, 2), (third, 4)):
+        process.note_sessions(sessions)
+    second.note_start(9)
+    assert first.other_sessions() == 6
+    assert [second.ended(), second.ended()] == [9, 0]
+    assert first.other_sessions() == 4
 
 
 def test_processes_leave_with_their_machine_and_make_room_for_their_successors() -> None:
     first, other = Member(NodeId(1), "a:1"), Member(NodeId(2), "b:1")
-    second = Member(NodeId(3), "a:2", observer=True, machine=NodeId(1), process=2)
-    gone = Member(NodeId(4), "a:3", LEFT, observer=True, machine=NodeId(1), process=3)
+    second = Member(NodeId(3), "a:2", machine=NodeId(1), process=2)
+    gone = Member(NodeId(4), "a:3", LEFT, machine=NodeId(1), process=3)
     members = [first, other, second, gone]
     assert further(members, NodeId(1)) == [second]
     assert further(members, NodeId(2)) == []
-    successor = Member(NodeId(5), "a:9", observer=True, machine=NodeId(1), process=2)
+    successor = Member(NodeId(5), "a:9", machine=NodeId(1), process=2)
     assert superseded([*members, successor], successor) == [second]
-    third = Member(NodeId(6), "a:2", observer=True, machine=NodeId(1), process=3)
+    third = Member(NodeId(6), "a:2", machine=NodeId(1), process=3)
     assert superseded([*members, third], third) == [], "the second one has another port now"
     assert superseded(members, Member(NodeId(7), "a:2")) == [], "a node of its own"
 
@@ -193,12 +234,12 @@ async def machine() -> AsyncIterator[Machine]:
 async def test_a_client_goes_to_the_process_with_the_fewest(loop: str) -> None:
     async with machine() as two:
         [share] = two.links._shares.values()
-        assert [await two.client() for _ in range(6)] == ["1", "2"] * 3
+        assert [await two.client() for _ in range(6)] == ["2", "1"] * 3
         for name, writer in two.writers:
             if name == "2":
                 writer.close()
         await until(lambda: not share.clients)
-        assert [await two.client() for _ in range(4)] == ["2", "2", "2", "1"]
+        assert [await two.client() for _ in range(5)] == ["2", "2", "2", "2", "1"]
         assert await two.client(b"SFPEER1\n") == "1", "another node"
 
 
@@ -220,7 +261,7 @@ def test_grpc_with_tls_stays_with_the_first_process() -> None:
 @pytest.mark.parametrize("loop", LOOPS)
 async def test_a_process_that_has_ended_gets_nobody(loop: str) -> None:
     async with machine() as two:
-        assert [await two.client() for _ in range(2)] == ["1", "2"]
+        assert [await two.client() for _ in range(2)] == ["2", "1"]
         two.intake.close()
         await until(lambda: not two.links._shares)
         assert [await two.client() for _ in range(3)] == ["1", "1", "1"]

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from shardforge.cluster.leaders import Transfer
+from shardforge.cluster.placement import ShardState
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.replacement import ReplicaReplacer
@@ -27,7 +28,7 @@ class Steps:
 
     def event(self, text: str) -> None: ...
 
-    def lead_remotely(self, transfer: Transfer) -> None:
+    def hand_over(self, transfer: Transfer) -> None:
         self.taken.append(f"{transfer.target} leads")
 
     async def change(self, _leader: NodeId, _shard: ShardId, change: ConfChange) -> bool:
@@ -55,7 +56,7 @@ def test_the_next_step(
 ) -> None:
     members = ConfState(voters=voters, learners=learners)
     match = {NodeId(2): 98, NodeId(3): 100}
-    sight = ShardSight(DESCRIPTOR, members, NodeId(1), 1, 100, 100, match, False, 0, None)
+    sight = ShardSight(DESCRIPTOR, ShardState(SHARD, members, NodeId(1)), 1, 100, 100, match, False)
     steps: Any = Steps()
     said = {NodeId(node): {SHARD: "000009.sst"} for node in damaged}
     mending = ReplicaReplacer(steps, steps)

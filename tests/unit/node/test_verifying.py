@@ -10,14 +10,13 @@ import pytest
 from shardforge.cluster.leaders import Transfer
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.calls import Method
 from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Watch
-from shardforge.node.reports import pack, unpack
+from shardforge.shard.calls import Method, pack, unpack
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
-from tests.unit.node.test_serving_terms import Three, on_three, until
+from tests.three_nodes import Three, on_three, until
 
 
 async def ask(three: Three, to: int, method: Method[Any, Any], body: object) -> bytes:

@@ -128,8 +128,8 @@ PURE = (
     "sql/functions/",
     "sql/types/",
     "keys.py",
-    "txn/locks.py",
-    "txn/deadlock.py",
+    "shard/leader/locks.py",
+    "shard/leader/deadlock.py",
     "shard/descriptor.py",
     "shard/command.py",
     "storage/rows/rowcodec.py",
@@ -189,7 +189,7 @@ NOT_RENUMBERED = {
     "SearchDictionary": "name template options files version comment",
     "Collation": "name provider locale ctype deterministic encoding library version comment",
     "ExtendedStatistics": "name columns kinds target version comment",
-    "Schema": "name comment temporary_session",
+    "Schema": "name comment temporary_session temporary_start",
     "Database": "name comment ctype template closed",
     "Role": "name superuser login create_database create_role inherit verifier connection_limit settings comment"
     " replication bypass_rls valid_until checked",
@@ -271,7 +271,7 @@ def test_pure_code_does_not_wait() -> None:
 def test_only_tasks_wait_with_a_timeout_of_asyncio() -> None:
     """From Python 3.12 on, `wait_for` fails outside a task, and statements run in flows."""
     users = {name_of(file) for file in FILES if "asyncio.wait_for(" in file.read_text(encoding="utf-8")}
-    assert users <= {"cli/backup.py", "node/replica_reads.py", "txn/following.py"}
+    assert users <= {"cli/backup.py", "txn/past/store.py"}
 
 
 def test_no_unfinished_business() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from shardforge.keys import prefix_end
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.txn import feed
+from shardforge.txn import feed, subscription
 from tests.inprocess import failure, run, running_node, session_of
 from tests.peers import until
 from tests.yields import loops_without_yield
@@ -70,13 +70,13 @@ async def test_no_loop_goes_over_all_rows(name):
 
 @pytest.mark.parametrize("remembered", [10, 2 * ROWS])
 async def test_a_feed_takes_a_transaction_of_many_rows(monkeypatch, remembered):
-    monkeypatch.setattr(feed, "HINTS_MAX", remembered)
+    monkeypatch.setattr(subscription, "HINTS_MAX", remembered)
     async with running_node() as node:
         session = await filled(node)
         coordinator = node.instance.store.coordinator
         table = next(iter(session.catalog.tables()))
-        spans = IndexSpace(table, table.indexes[0]).whole()
-        with closing(feed.NetChanges(coordinator, spans, None, coordinator.oracle.last)) as changes:
+        space = IndexSpace(table, table.indexes[0])
+        with closing(feed.NetChanges(await feed.Feed.open(coordinator, space))) as changes:
             await run(session, "UPDATE t SET k = 1")
             await run(session, "DELETE FROM t WHERE id = 1")
             await settled(node)

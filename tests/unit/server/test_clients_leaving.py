@@ -62,7 +62,7 @@ def left_behind(instance: Instance) -> list[str]:
         "sessions": instance.sessions,
         "temporary objects": objects,
         "table locks": list(catalog.locks.held()),
-        "row locks": [shard for shard in coordinator.router.shards if len(shard.locks)],
+        "row locks": [shard for shard in coordinator.router.shards if len(shard.leader.locks)],
         "transactions": coordinator.active,
         "snapshots": len(coordinator.snapshots),
         "followers of commits": open_feeds(coordinator),

@@ -12,19 +12,20 @@ import pytest
 from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
-from shardforge.ids import Timestamp, TxnId
+from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.shard.application import Application
-from shardforge.shard.command import Assemble, Begin, Command, Commit, Fragment, Outcome, applied_of, decode
+from shardforge.shard.command import Assemble, Command, Commit, Fragment, Miss, Outcome, applied_of, decode
+from shardforge.shard.leader import fragments
+from shardforge.shard.leader.fragments import FRAGMENT_BYTES
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.reads import version_of
 from shardforge.shard.machine import STEP_BYTES
-from shardforge.shard.peers import NoPeers
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.large_values import AHEAD_END, STUBS_END
-from shardforge.txn.bulk.fragments import FRAGMENT_BYTES
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.participant import Participant
 from shardforge.txn.store import Store, open_store
 
 KEYS = [b"h\x00\x00a", b"h\x00\x00b"]
@@ -39,12 +40,7 @@ async def commit(store: Store, values: dict[bytes, bytes]) -> None:
     await transaction.commit()
 
 
-@pytest.mark.parametrize("older", [False, True])
-async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, older: bool
-) -> None:
-    """It is one entry only while a node of an older version is in the cluster."""
-    monkeypatch.setattr(NoPeers, "has_older_nodes", lambda _: older)
+async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(tmp_path: Path) -> None:
     live, copy = tmp_path / "live", tmp_path / "copy"
     for path in (live, copy):
         directory, blocking = DataDirectory.open(path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
@@ -55,9 +51,9 @@ async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(
             replica = store.host.replicas[1]
             entries = [data[1:] for _, _, data in replica._log.read(2, replica.last_index + 1)]
             commands = [command for data in filter(None, entries) for command in decode(data)]
-            kinds = [type(command) for command in commands if not isinstance(command, Begin)]
-            assert kinds == ([Commit] if older else [Fragment] * 8 + [Assemble]) + [Commit]
-            assert max(map(len, entries)) > len(LARGE) if older else max(map(len, entries)) < FRAGMENT_BYTES + 100
+            kinds = [type(command) for command in commands if not isinstance(command, Miss)]
+            assert kinds == [Fragment] * 8 + [Assemble, Commit]
+            assert max(map(len, entries)) < FRAGMENT_BYTES + 100
             shutil.copytree(live, copy)  # what a crash at this moment leaves
         assert [await store.coordinator.read_latest(key) for key in KEYS] == [LARGE, b"later"]
         assert store.host.replicas[1].engine.first(*mvcc.FRAGMENTS) is None
@@ -67,7 +63,7 @@ async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(
 
 
 async def test_a_snapshot_has_the_state_of_its_entry_while_a_thread_writes(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(NoPeers, "has_older_nodes", lambda _: True)  # so that the value is one entry
+    monkeypatch.setattr(fragments, "FRAGMENT_BYTES", len(LARGE))  # so that the value is one entry
     offered = []
 
     class Watching(ThreadBlocking):
@@ -101,15 +97,15 @@ async def test_pieces_that_were_written_ahead_become_the_value_or_go(tmp_path: P
     target = mvcc.version_key(KEYS[0], timestamp)
 
     @asynccontextmanager
-    async def shard() -> AsyncIterator[Participant]:
+    async def shard() -> AsyncIterator[Leader]:
         directory, blocking = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
         store = await open_store(directory, Config(), SystemClock(), blocking)
-        yield store.coordinator.router.shard_of(KEYS[0])
+        yield store.coordinator.router.shard_of(KEYS[0]).leader
         await store.close()
         blocking.close()
         directory.close()
 
-    def pieces(led: Participant) -> int:
+    def pieces(led: Leader) -> int:
         return len(list(led.replica.engine.keys(STUBS_END, AHEAD_END)))
 
     async with shard() as led:
@@ -123,11 +119,11 @@ async def test_pieces_that_were_written_ahead_become_the_value_or_go(tmp_path: P
             assert await led.ordered(last) is (Outcome.REFUSED if how == "refused" else Outcome.APPLIED)
             assert pieces(led) == (0 if how == "refused" else 3)
         if how == "whole":
-            assert await led.newest_of(KEYS[0]) == (timestamp, b"".join(parts))
+            assert await version_of(led, KEYS[0], INFINITY) == (timestamp, b"".join(parts))
     async with shard() as led:
         await led.ordered(Fragment(led.term, b"next", 0, b"of an intent"))
         whole = how == "whole"
-        assert (await led.newest_of(KEYS[0]))[1] == (b"".join(parts) if whole else None)
+        assert (await version_of(led, KEYS[0], INFINITY))[1] == (b"".join(parts) if whole else None)
         assert pieces(led) == (3 if whole else 0)
 
 
@@ -138,7 +134,7 @@ async def test_a_crash_between_two_fragments_loses_no_piece_and_leaves_none(tmp_
     for path in (live, copy):
         directory, blocking = DataDirectory.open(path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
         store = await open_store(directory, Config(), SystemClock(), blocking)
-        led = store.coordinator.router.shard_of(KEYS[0])
+        led = store.coordinator.router.shard_of(KEYS[0]).leader
         if path is live:
             for number, part in enumerate(parts):
                 await led.ordered(Fragment(led.term, b"name", number, part, mvcc.version_key(KEYS[0], timestamp)))
@@ -146,7 +142,7 @@ async def test_a_crash_between_two_fragments_loses_no_piece_and_leaves_none(tmp_
                     await store.host.replicas[1].flush()
             await led.ordered(Assemble(b"name", 3, 0, Commit(TxnId(1), timestamp, led.term, [(KEYS[0], b"")])))
             shutil.copytree(live, copy)
-        assert await led.newest_of(KEYS[0]) == (timestamp, b"".join(parts))
+        assert await version_of(led, KEYS[0], INFINITY) == (timestamp, b"".join(parts))
         assert len(list(led.replica.engine.keys(STUBS_END, AHEAD_END))) == 3
         await store.close()
         blocking.close()

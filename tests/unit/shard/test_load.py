@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shardforge.ids import ShardId, Timestamp, TxnId
 from shardforge.shard.command import Commit
-from shardforge.shard.remote.load import SAMPLE, SAMPLE_MIN, Load
+from shardforge.shard.leader.load import SAMPLE, SAMPLE_MIN, Load
 
 SHARD = ShardId(7)
 

@@ -127,7 +127,7 @@ async def test_definitions_that_are_lost_are_named_and_the_others_are_read(tmp_p
     folder = tmp_path / "shards" / "shard_000"
     (folder / NAME).unlink()
     largest = max(folder.glob("data/*.sst"), key=lambda path: path.stat().st_size)
-    damage(largest, 0.5)
+    damage(largest, 0.25)  # amid the descriptors
     for _ in range(2):
         async with running_node(on_disk(tmp_path)) as node:
             session = session_of(node)

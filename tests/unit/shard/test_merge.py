@@ -15,6 +15,8 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
+from shardforge.node.controller import shard_map
+from shardforge.node.shard_leaders import ORDER
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
     Absorb,
@@ -34,14 +36,13 @@ from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.shards import merge as merging
-from shardforge.txn.shards.merge import merge
 from shardforge.txn.shards.shardmap import NOBODY, ShardRow, load_rows, row_of
 from shardforge.txn.store import Store, open_store, start_store
 from tests.asynchronous import given_by
 from tests.inline import Inline
+from tests.reshaping import map_of, settled
 
-APPLIED, REFUSED, UNKNOWN = Outcome
+APPLIED, REFUSED = Outcome.APPLIED, Outcome.REFUSED
 RC, RR, SER = Isolation
 LOW, MID, HIGH = b"h\x00\x01low", b"h\x00\x20", b"h\x00\x30high"
 NODE = NodeId(1)
@@ -101,9 +102,9 @@ def test_nothing_changes_a_sealed_shard_but_a_seal() -> None:
     assert machine.apply(Seal(SERVING_TERM, sealed=True), _commit(HIGH, 6)) == [APPLIED, REFUSED]
     late = Run(SERVING_TERM, 1, [Commit(TxnId(6), Timestamp(6), SERVING_TERM, ((HIGH, b"late"),))])
     assert machine.apply(late) == [APPLIED]
-    assert machine.state.refused == (1,), "the leading node learns what became of it"
+    assert machine.state.refused == (1,), "logs of earlier releases hold such commands"
     assert machine.apply(Begin(SERVING_TERM + 1), _commit(HIGH, 7)) == [APPLIED, REFUSED]
-    assert machine.apply(Seal(SERVING_TERM, sealed=False)) == [REFUSED], "an older leader term's"
+    assert machine.apply(Seal(SERVING_TERM, sealed=False)) == [REFUSED], "an older attempt's"
     assert machine.sealed
     assert machine.apply(Seal(SERVING_TERM + 1, sealed=False), _commit(HIGH, 8)) == [APPLIED, APPLIED]
     assert mvcc.version_at(machine.engine, HIGH, 7) == mvcc.Version(HIGH, 5, b"x")
@@ -207,7 +208,7 @@ async def _get(store: Store, *keys: bytes) -> list[bytes | None]:
 
 
 async def _merge_them(store: Store) -> ShardId:
-    return await merge(store, SystemClock(), ShardId(1))
+    return await (await map_of(store)).merge(ShardId(1))
 
 
 @given_by(_on_store)
@@ -220,7 +221,7 @@ async def test_rows_and_locks_outlive_a_merge(store: Store) -> None:
     await holder.lock([HIGH], LockStrength.UPDATE, WaitPolicy.BLOCK)
     waiting = asyncio.create_task(_put(store, (HIGH, b"late")))
     assert await _merge_them(store) == 2
-    assert [s.replica.id for s in store.router.shards] == [1, 0]
+    assert [s.id for s in store.router.shards] == [1, 0]
     assert not waiting.done()
     holder.put(HIGH, b"5")
     await holder.commit()
@@ -289,7 +290,7 @@ def test_a_slow_reader_of_a_replica_that_is_nowhere_else_ends_its_scan(tmp_path:
 
 @given_by(_on_store)
 async def test_what_was_meant_for_the_right_one_is_refused_afterwards(store: Store) -> None:
-    right = store.router.shards[1].replica
+    right = store.host.replicas[2]
     term = right.led_term
     await _merge_them(store)
     outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
@@ -301,21 +302,20 @@ async def test_what_was_meant_for_the_right_one_is_refused_afterwards(store: Sto
 @given_by(_on_store)
 async def test_a_merge_that_cannot_be_leaves_both_as_they_were(store: Store) -> None:
     await _put(store, (HIGH, b"2" * 1000))
+    await settled(store)
     before = load_rows(store.host.meta.engine)
-    with patch.object(merging, "MERGED_BYTES_MAX", 100), pytest.raises(QueryError, match="too large"):
+    with patch.object(shard_map, "MERGED_BYTES_MAX", 100), pytest.raises(QueryError, match="too large"):
         await _merge_them(store)
-    store.coordinator.committing.add(TxnId(99))
-    with pytest.raises(ConsensusError, match="takes long"):
+    with patch.object(shard_map, "COPY_SECONDS", 0), pytest.raises(ConsensusError, match="takes too long"):
         await _merge_them(store)
-    store.coordinator.committing.discard(TxnId(99))
-    assert load_rows(store.host.meta.engine) == before or not before
+    assert load_rows(store.host.meta.engine) == before
     await _put(store, (HIGH, b"3"))
     assert len(store.router.shards) == 3
     for shard in (0, 2):
         with pytest.raises(QueryError, match="meta shard"):
-            await merge(store, SystemClock(), ShardId(shard))
+            await (await map_of(store)).merge(ShardId(shard))
     with pytest.raises(QueryError, match="no shard"):
-        await merge(store, SystemClock(), ShardId(9))
+        await (await map_of(store)).merge(ShardId(9))
     await _merge_them(store)
     assert await _get(store, HIGH) == [b"3"]
 
@@ -328,29 +328,32 @@ STEPS = ("row", "sealed", "absorbed", "merged", "whole")
 
 @pytest.mark.parametrize("flushed", [False, True])
 @pytest.mark.parametrize("step", STEPS)
-def test_a_younger_serving_term_finishes_or_undoes_it(step: str, flushed: bool) -> None:
+def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> None:
     files = {shard.id: MemoryFiles() for shard in initial_shards(2, [NODE])}
 
     async def first() -> None:
         store = await _start(files)
         await _put(store, (LOW, b"1"), (HIGH, b"2"))
         await store.host.drain()
-        left, right, _ = store.router.shards
+        _, left, right = store.host.replicas
         before = right.descriptor
         if step == "whole":
             await _merge_them(store)
             await _put(store, (HIGH, b"3"))
         else:
-            row = ShardRow(before.id, before.span, before.epoch, NOBODY, left.replica.id)
-            await store.write_rows([row_of(left.descriptor), row])
-            pairs = list(right.replica.engine.scan(b"v" + before.span.start, b"v" + before.span.end))
+            row = ShardRow(before.id, before.span, before.epoch, NOBODY, left.id)
+            former = await map_of(store)
+            for replica in (left, right):
+                await former.ask(replica.id, ORDER, (replica.id, Begin(SERVING_TERM)))
+            await former.write([row_of(left.descriptor), row])
+            pairs = list(right.engine.scan(b"v" + before.span.start, b"v" + before.span.end))
             commands = [
-                (right, Seal(store.serving_term, sealed=True)),
-                (left, Absorb(store.serving_term, before.span, first=True, pairs=pairs)),
-                (left, Merge(store.serving_term, before.id, before.span, 2, Timestamp(0), ())),
+                (right, Seal(SERVING_TERM, sealed=True)),
+                (left, Absorb(SERVING_TERM, before.span, first=True, pairs=pairs)),
+                (left, Merge(SERVING_TERM, before.id, before.span, 2, Timestamp(0), ())),
             ]
-            for participant, command in commands[: STEPS.index(step)]:
-                assert await participant.ordered(command) is APPLIED
+            for replica, command in commands[: STEPS.index(step)]:
+                await former.ask(replica.id, ORDER, (replica.id, command))
         if flushed:
             for replica in store.host.replicas:
                 await replica.flush()
@@ -358,14 +361,12 @@ def test_a_younger_serving_term_finishes_or_undoes_it(step: str, flushed: bool) 
 
     async def second() -> None:
         store = await _start(files)
+        await settled(store)
         ended = step in ("merged", "whole")
         assert len(store.router.shards) == (2 if ended else 3)
         assert await _get(store, LOW, HIGH) == [b"1", b"3" if step == "whole" else b"2"]
         await _put(store, (HIGH, b"4"))
         assert await _get(store, HIGH) == [b"4"]
-        async with asyncio.timeout(5):
-            while not all(row.settled for row in load_rows(store.host.meta.engine).values()):
-                await store.host.heard()
         assert load_rows(store.host.meta.engine)[ShardId(2)].ended == ended
         if not ended:
             await _merge_them(store)

@@ -19,7 +19,7 @@ from shardforge.config import Config
 from shardforge.errors import ConsensusError, StorageError, TransactionError
 from shardforge.ids import META_SHARD, NodeId
 from shardforge.keys import bucket_boundary, meta_key, range_prefix
-from shardforge.node.reports import report_of
+from shardforge.node.reports import Meter, report_of
 from shardforge.shard.application import Application
 from shardforge.shard.bootstrap import open_shards
 from shardforge.shard.command import (
@@ -39,8 +39,9 @@ from shardforge.shard.command import (
 )
 from shardforge.shard.descriptor import ShardDescriptor, Span, check_tiling, initial_shards
 from shardforge.shard.files import MemoryFiles
+from shardforge.shard.leader.marks import Pending, PendingCommit
 from shardforge.shard.log import MemoryLog
-from shardforge.shard.pending import Pending, PendingCommit
+from shardforge.shard.oracle.timestamps import TimestampOracle
 from shardforge.shard.repair import reopen as reopening
 from shardforge.shard.router import Router
 from shardforge.storage import mvcc
@@ -52,7 +53,6 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.store import open_store, start_store
-from shardforge.txn.timestamps import TimestampOracle
 from tests.asynchronous import given_by
 from tests.inline import Inline
 from tests.peers import until
@@ -253,7 +253,7 @@ def test_a_restart_finds_everything_and_cuts_its_log(tmp_path):
                 assert await store.coordinator.read_latest(B) == b"%d" % (first - 1)
             for number in range(first, first + 40):
                 await write(store, {A: b"%d" % number, B: b"%d" % number})
-            replica = store.router.shard_of(A).replica
+            replica = store.router.shard_of(A).leader.replica
             await replica.flush()
             await replica.drain()
             await asyncio.sleep(0)
@@ -275,7 +275,7 @@ def test_a_span_that_is_emptied_after_much_work_is_followed_by_a_flush(tmp_path,
         store = await open_store(data, Config(), SystemClock(), blocking)
         try:
             await write(store, {A: bytes((2 << 20) if much else 100)})
-            replica = store.router.shard_of(A).replica
+            replica = store.router.shard_of(A).leader.replica
             with patch.object(replica.compactions, "want"):  # a compaction flushes too, whenever its thread runs
                 await store.coordinator.clear([(A, A + b"\0")], 0)
                 await replica.drain()
@@ -295,12 +295,12 @@ async def test_an_engine_that_takes_no_writes_stops_commits_and_nothing_else(tmp
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
     store = await open_store(data, Config(), SystemClock(), blocking)
     await write(store, {A: b"before"})
-    engine = store.router.shard_of(A).replica.engine
+    engine = store.router.shard_of(A).leader.replica.engine
     triggers = {"level0_file_num_compaction_trigger": "9", "level0_slowdown_writes_trigger": "1"}
     engine._database.set_options({**triggers, "level0_stop_writes_trigger": "1"})
     engine.flush()
     assert engine.write_rate() == 0
-    room = store.router.shard_of(A).replica.room
+    room = store.router.shard_of(A).leader.replica.room
     with patch.object(room, "wait", wraps=room.wait) as waiting_for_room:
         commit = asyncio.create_task(write(store, {A: b"after"}))
         await until(lambda: commit.done() or waiting_for_room.called)
@@ -319,7 +319,7 @@ async def test_an_engine_that_refuses_to_write_is_opened_again_and_has_everythin
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
     store = await open_store(data, Config(), SystemClock(), blocking, lambda *_: None)
     await write(store, {A: b"kept"})
-    replica = store.router.shard_of(A).replica
+    replica = store.router.shard_of(A).leader.replica
 
     def fail(_engine: RocksEngine) -> None:
         raise EngineError("Too many open files")
@@ -333,7 +333,8 @@ async def test_an_engine_that_refuses_to_write_is_opened_again_and_has_everythin
         while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert mvcc.newest(again.engine, A).value == b"kept"
-    assert not store.stands, "another leader term begins with the new replica"
+    await write(store, {A: b"again"})
+    assert store.router.shard_of(A).leader.replica is again
     await store.close()
     blocking.close()
     data.close()
@@ -343,9 +344,9 @@ async def test_a_node_can_tell_of_a_replica_that_is_closed(tmp_path):
     """So is one that could not be opened again. Reports of all shards must go on, or none is ever replaced."""
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
     store = await open_store(data, Config(), SystemClock(), blocking)
-    replica = store.router.shard_of(A).replica
+    replica = store.router.shard_of(A).leader.replica
     await replica.close()
-    sizes = {shard.shard: shard.bytes for shard in report_of(store.host, "", "", serving=True).shards}
+    sizes = {shard.shard: shard.bytes for shard in report_of(store.services, Meter(1, SystemClock()), "", "", "").shards}
     assert sizes[replica.id] == 0
     assert store.host.unwritten_bytes() >= 0
     await store.close()
@@ -356,7 +357,8 @@ async def test_a_node_can_tell_of_a_replica_that_is_closed(tmp_path):
 async def test_writes_go_on_when_a_compaction_has_met_damage(tmp_path):
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
     store = await open_store(data, Config(), SystemClock(), blocking)
-    replica = store.router.shard_of(A).replica
+    replica = store.router.shard_of(A).leader.replica
+    store.coordinator.frozen = {}  # as where other nodes have the shard
     small, large, spoiled = (A + bytes((number,)) for number in range(3))  # the last one in a block of its own
     for number in range(2):
         values = random.Random(number)
@@ -386,7 +388,7 @@ async def test_writes_go_on_when_a_compaction_has_met_damage(tmp_path):
 async def test_an_engine_that_a_compaction_stopped_gets_from_the_log_what_was_only_in_memory():
     blocking = ThreadBlocking(4)
     store = await open_store(None, Config(), SystemClock(), blocking)
-    replica = store.router.shard_of(A).replica
+    replica = store.router.shard_of(A).leader.replica
     first, second, third = (A + bytes((number,)) for number in range(3))
     await write(store, {first: b"flushed"})
     await replica.flush()
@@ -404,7 +406,7 @@ async def test_a_log_whose_sync_failed_is_opened_again_when_the_disk_is_well(tmp
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
     store = await open_store(data, Config(), SystemClock(), blocking, lambda *_: None)
     await write(store, {A: b"kept"})
-    replica = store.router.shard_of(A).replica
+    replica = store.router.shard_of(A).leader.replica
     attempts = []
 
     def fail(*_) -> None:
@@ -455,7 +457,7 @@ def test_a_replica_whose_disk_stays_ill_is_given_up_where_others_have_the_shard(
 async def test_a_replica_is_closed_once_whoever_asks_and_whoever_is_cancelled(tmp_path):
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
     store = await open_store(data, Config(), SystemClock(), blocking)
-    replica = store.router.shard_of(A).replica
+    replica = store.router.shard_of(A).leader.replica
     first = asyncio.create_task(replica.close())
     await asyncio.sleep(0)
     first.cancel()
@@ -577,11 +579,10 @@ async def test_after_a_failed_sync_the_shard_stops_and_the_outcome_is_unknown(st
 
 
 @given_by(on_failing_logs)
-async def test_a_participant_that_cannot_prepare_aborts_the_transaction(store, logs, stopped):
+async def test_a_shard_that_cannot_prepare_aborts_the_transaction(store, logs, stopped):
     logs[2].fails = True
-    with pytest.raises(TransactionError) as caught:
+    with pytest.raises(ConsensusError, match="shard 2 has stopped"):
         await write(store, {A: b"2", b"h\x00\x00aa": b"2", B: b"2"})
-    assert caught.value.sqlstate == "40001"
     assert await store.coordinator.read_latest(A) == b"1"
     await write(store, {A: b"3"})
     assert stopped == [2]

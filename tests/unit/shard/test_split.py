@@ -13,9 +13,11 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
+from shardforge.node.shard_leaders import CUT as CUTTING
+from shardforge.node.shard_leaders import ORDER
 from shardforge.raft.messages import ConfState
 from shardforge.shard.bootstrap import add_shards, open_shards
-from shardforge.shard.command import Commit, Outcome, Split, applied_of, encode
+from shardforge.shard.command import Begin, Commit, Outcome, Split, applied_of, encode
 from shardforge.shard.consensus import FIRST, membership_of
 from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards
@@ -26,17 +28,16 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.participant import DRAIN_SECONDS
-from shardforge.txn.shards.split import participant_of, split
+from shardforge.txn.shards.shardmap import ShardRow, load_rows
 from shardforge.txn.store import Store, open_store, start_store
 from tests.asynchronous import given_by
 from tests.inline import Inline
-from tests.peers import until
+from tests.reshaping import map_of, settled
 
 RC, _, SER = Isolation
 LOW, CUT, HIGH = b"h\x00\x01low", b"h\x00\x20", b"h\x00\x30high"
 NODE = NodeId(1)
-CHILD = ShardId(7)
+CHILD = ShardId(2)
 MEMBERS = ConfState(voters=(1, 2, 3))
 PARENT = ShardDescriptor(ShardId(1), Span(b"", b"s"))
 
@@ -67,17 +68,8 @@ async def _get(store: Store, *keys: bytes) -> list[bytes | None]:
     return found
 
 
-async def _split(store: Store, shard: int = 1, at: bytes = CUT, child: int = CHILD) -> None:
-    async def cut(epoch: int) -> ShardDescriptor:
-        replica = store.host.find(ShardId(shard))
-        assert replica is not None
-        done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        term = replica.led_term
-        replica.propose(Split(ShardId(child), at, epoch, NODE, term, store.serving_term), done.set_result)
-        await done
-        return replica.descriptor
-
-    await split(store, SystemClock(), ShardId(shard), at, ShardId(child), cut)
+async def _split(store: Store, shard: int = 1, at: bytes = CUT) -> ShardId:
+    return await (await map_of(store)).split(ShardId(shard), at)
 
 
 # ---- what a Split makes of a shard -------------------------------------------------------------------
@@ -194,7 +186,7 @@ async def test_rows_are_there_before_and_after_and_the_child_serves_at_once(stor
     past = store.coordinator.oracle.last
     await _put(store, (LOW, b"3"), (HIGH, b"4"))
     await _split(store)
-    assert [s.replica.id for s in store.router.shards] == [1, CHILD, 0]
+    assert [s.id for s in store.router.shards] == [1, CHILD, 0]
     assert await _get(store, LOW, HIGH) == [b"3", b"4"]
     parent, child, _ = (store.host.find(ShardId(n)) for n in (1, CHILD, 0))
     assert parent is not None
@@ -203,12 +195,12 @@ async def test_rows_are_there_before_and_after_and_the_child_serves_at_once(stor
     assert not list(parent.engine.scan(b"v" + CUT, b"w"))
     assert child.led_term == FIRST
     await _put(store, (LOW, b"5"), (HIGH, b"6"))
-    await _split(store, CHILD, b"h\x00\x31", 8)
+    await _split(store, CHILD, b"h\x00\x31")
     assert await _get(store, LOW, HIGH) == [b"5", b"6"]
     with pytest.raises(QueryError, match="not inside"):
-        await _split(store, 1, HIGH, 9)
+        await _split(store, 1, HIGH)
     with pytest.raises(QueryError, match="never split"):
-        await _split(store, 0, b"s1", 9)
+        await _split(store, 0, b"s1")
 
 
 @given_by(_on_store)
@@ -230,35 +222,29 @@ async def test_a_transaction_keeps_its_locks_and_its_view_over_a_split(store: St
 
 
 @given_by(_on_store)
-async def test_commits_wait_at_the_fence_and_a_split_for_the_commits_before_it(store: Store) -> None:
-    await _put(store, (LOW, b"1"), (HIGH, b"2"))
-    with store.coordinator.fences.around(Span(b"h", b"i")):
-        late = asyncio.create_task(_put(store, (HIGH, b"3")))
-        await until(lambda: late.done() or bool(store.coordinator.fences._waiters))
-        assert not late.done()
-        other = asyncio.create_task(_put(store, (b"r" + HIGH, b"free")))
-        await other
-    await late
-    store.coordinator.committing.add(TxnId(99))
-    with pytest.raises(ConsensusError, match="takes long"):
-        await _split(store)
-    store.coordinator.committing.discard(TxnId(99))
-    await _split(store)
+async def test_commits_under_way_outlive_a_split(store: Store) -> None:
+    splitting, count = asyncio.create_task(_split(store)), 0
+    while not splitting.done():
+        count += 1
+        await _put(store, (LOW, b"%d" % count), (HIGH, b"%d" % count))
+        assert await _get(store, LOW, HIGH) == [b"%d" % count] * 2
+    assert await splitting == CHILD
 
 
+@pytest.mark.parametrize("cut", [False, True])
 @given_by(_on_store)
-async def test_a_split_waits_longer_after_each_time_in_vain(store: Store) -> None:
-    await _put(store, (LOW, b"1"), (HIGH, b"2"))
-    participant = participant_of(store.coordinator, ShardId(1))
-    store.coordinator.committing.add(TxnId(99))
-    for waited in (DRAIN_SECONDS, 2 * DRAIN_SECONDS):
-        assert participant.drain_seconds == waited
-        with pytest.raises(ConsensusError, match="takes long"):
-            await _split(store)
-    loop = asyncio.get_running_loop()
-    loop.call_later(2.5 * DRAIN_SECONDS, store.coordinator.committing.discard, TxnId(99))
-    await _split(store)  # in vain, had it waited no longer than before
-    assert participant.drain_seconds == DRAIN_SECONDS
+async def test_the_next_controller_settles_a_split_and_a_late_cut_is_refused(store: Store, *, cut: bool) -> None:
+    former, attempt = await map_of(store), await store.oracle.next()
+    await former.ask(PARENT.id, ORDER, (PARENT.id, Begin(attempt)))
+    await former.write([ShardRow(CHILD, Span(CUT, b"s"), 2, PARENT.id)])
+    if cut:
+        await former.ask(PARENT.id, CUTTING, (PARENT.id, attempt, CUT, CHILD))
+    await settled(store)
+    with pytest.raises(ConsensusError):
+        await former.ask(PARENT.id, CUTTING, (PARENT.id, attempt, CUT, CHILD))
+    spans = {row.id: row.span for row in load_rows(store.host.meta.engine).values()}
+    assert spans == {replica.id: replica.descriptor.span for replica in store.host.replicas}
+    assert (CHILD in spans) == cut
 
 
 @given_by(_on_store)

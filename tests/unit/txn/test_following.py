@@ -11,19 +11,19 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId, Timestamp
 from shardforge.node import Node
-from shardforge.node.follower_reads import FollowerReads, closing
+from shardforge.node.stale_reads import StaleReads
 from shardforge.server.follower import LEVEL, READ_ONLY, level_for
 from shardforge.shard.application import Application
 from shardforge.shard.command import Clear, Collect
+from shardforge.shard.leader.garbage import FOLLOWERS_US
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn.closed import OFFERS_MAX, Closed, ClosedTimestamps
-from shardforge.txn.garbage import FOLLOWERS_US
+from shardforge.txn.past.closed import OFFERS_MAX, Closed, ClosedTimestamps, closed_now
 from shardforge.txn.store import Store
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, running_node, session_of
-from tests.unit.node.test_serving_terms import Three, on_three, until
+from tests.three_nodes import Three, on_three, until
 
 SHARD = ShardId(1)
 
@@ -57,23 +57,6 @@ def test_whom_a_follower_answers(given: dict[str, str], role: dict[str, str], cl
 # ---- which timestamp ---------------------------------------------------------------------------------
 
 
-def test_only_an_answer_tells_for_certain_how_old_a_state_is():
-    node = ClosedTimestamps()
-    node.offer(Closed(Timestamp(10), {SHARD: 5}, Timestamp(10)), 100)
-    node.usable({SHARD: 5})
-    assert (node.closed_us, node.asked_us) == (100, 0)
-    node.offer(Closed(Timestamp(20), {SHARD: 5}, Timestamp(20)), 300, asked_us=250)
-    node.usable({SHARD: 5})
-    assert (node.closed_us, node.asked_us) == (300, 250)
-
-
-def test_without_a_lease_nothing_is_said_of_the_age():
-    node = ClosedTimestamps()
-    node.offer(Closed(Timestamp(20), {SHARD: 5}), 300, asked_us=250)
-    assert node.usable({SHARD: 5}) == 20
-    assert (node.closed_us, node.asked_us) == (0, 0)
-
-
 def test_a_shard_that_is_not_here_does_not_hold_up_what_comes_later():
     node = ClosedTimestamps()
     node.offer(Closed(Timestamp(10), {SHARD: 5, ShardId(9): 1}, Timestamp(10)), 100)
@@ -105,7 +88,7 @@ def test_what_is_removed_leaves_a_note_for_readers_of_the_past(kind: type[Collec
 
 
 def followed(test: Callable[[Session, Session, Node, Node], Awaitable[None]]) -> None:
-    """Run a test with a session on the leading node and one on a follower, and the two nodes."""
+    """Run a test with a session on the controller and one on a follower, and the two nodes."""
 
     async def body(three: Three) -> None:
         serving = await three.serving()
@@ -124,16 +107,16 @@ def followed(test: Callable[[Session, Session, Node, Node], Awaitable[None]]) ->
     on_three(body)
 
 
-def following_of(node: Node) -> FollowerReads:
+def following_of(node: Node) -> StaleReads:
     assert node.serving is not None
     return node.serving.following
 
 
-async def caught_up(following: FollowerReads, level: str) -> None:
+async def caught_up(following: StaleReads, level: str) -> None:
     """Return when what was committed until now can be read."""
     asked_us = following._clock.monotonic_ns() // 1000
     async with asyncio.timeout(10):
-        while following._closed.asked_us <= asked_us:
+        while following.closed.asked_us <= asked_us:
             await following.ready(level)
             await asyncio.sleep(0.005)
 
@@ -185,7 +168,7 @@ async def test_a_cursor_keeps_the_state_and_the_schema_that_it_began_with(
 
 
 def test_what_was_removed_is_refused_and_never_missed(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("shardforge.sql.catalog.store.PURGE_PAUSE_SECONDS", 0)
+    monkeypatch.setattr("shardforge.sql.catalog.purge.PAUSE_SECONDS", 0)
 
     async def test(writer: Session, reader: Session, _: Node, node: Node) -> None:
         await run(reader, "BEGIN ISOLATION LEVEL REPEATABLE READ")
@@ -204,14 +187,14 @@ def test_what_was_removed_is_refused_and_never_missed(monkeypatch: pytest.Monkey
 
 
 def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("shardforge.txn.following.WAIT_SECONDS", 0.05)
+    monkeypatch.setattr("shardforge.txn.past.store.WAIT_SECONDS", 0.05)
 
     async def test(_writer: Session, reader: Session, _: Node, node: Node) -> None:
         following = following_of(node)
         assert await run(reader, "SELECT b FROM t WHERE a = 1") == [(0,)]
-        monkeypatch.setattr(following, "_leading_node", lambda: None)
-        closed = following._closed
-        await until(lambda: not closed.waiting)
+        monkeypatch.setattr(following, "_ask", lambda: asyncio.sleep(0))
+        closed = following.closed
+        await until(lambda: reader.instance.follower.ready(None) and not closed.waiting)
         closed.asked_us -= reader.instance.config.replication.max_staleness_ms * 1000
         for sql in (
             "SELECT count(*) FROM t",
@@ -219,7 +202,7 @@ def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.Monk
             "EXPLAIN ANALYZE TABLE t",
         ):
             assert await refused(reader, sql) == "57P03"
-        assert await following.ready("bounded") is None, "others are passed on"
+        assert await following.ready("bounded") is None, "others read strongly"
         await run(reader, "SET shardforge.consistency_level = 'eventual'")
         assert await run(reader, "SELECT count(*) FROM t") == [(50,)]
         assert await run(reader, "SELECT b FROM t WHERE a = 1") == [(0,)]
@@ -229,19 +212,15 @@ def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.Monk
 
 
 @given_by(followed)
-async def test_sessions_go_on_when_their_node_begins_to_serve(
+async def test_sessions_go_on_when_their_node_becomes_the_controller(
     _writer: Session, reader: Session, serving: Node, node: Node
 ):
-    assert serving.leading is not None
-    await serving.leading.give_way(node.id, 5)
-    await until(lambda: node.instance is not None)
-    assert closing(following_of(node)._store()).timestamp, "it closes by itself now"
+    serving.host.meta.hand_over(node.id)
+    await until(lambda: node.controller)
     await run(session_of(node), "INSERT INTO t VALUES (100, 0)")
     await caught_up(following_of(node), "bounded")
     assert await run(reader, "SELECT count(*) FROM t") == [(51,)]
     assert await refused(reader, "INSERT INTO t VALUES (101, 0)") == "25006"
-    assert not closing(following_of(serving)._store()).timestamp
-    serving.leading.resume()
 
 
 def test_a_catalog_is_read_again_when_a_deletion_may_have_been_collected():
@@ -255,7 +234,7 @@ def test_a_catalog_is_read_again_when_a_deletion_may_have_been_collected():
         host = serving.host
         assert host is not None
         collected = asyncio.get_running_loop().create_future()
-        now = closing(following_of(serving)._store()).timestamp
+        now = (await closed_now(serving.services)).timestamp
         host.meta.propose(Collect([], Timestamp(now + 1)), collected.set_result)
         await collected
         await run(writer, "INSERT INTO t VALUES (100, 0)")
@@ -274,5 +253,5 @@ async def test_a_full_queue_of_garbage_keeps_what_followers_read(retention_sec: 
         store = session.instance.store
         assert isinstance(store, Store)
         newest = store.oracle.last
-        assert store.garbage.horizon() == newest - retention_sec * 1_000_000
-        assert store.garbage.horizon(retained=False) == newest - kept_us
+        assert store.services.leaders.garbage.horizon() == newest - retention_sec * 1_000_000
+        assert store.services.leaders.garbage.horizon(retained=False) == newest - kept_us

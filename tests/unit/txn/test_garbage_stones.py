@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
+from collections import deque
 from itertools import pairwise
-from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
 from shardforge.ids import META_SHARD
 from shardforge.shard import sweep
-from shardforge.shard.remote.calls import Head, Sweep
-from shardforge.shard.remote.service import ShardService
+from shardforge.shard.leader import garbage
 from shardforge.storage import mvcc
-from shardforge.txn import garbage
 from tests.inprocess import run, running_node, session_of
 from tests.peers import until
 
@@ -32,26 +29,28 @@ class Table:
 
     def __init__(self, node):
         self.node, self.session, self.store = node, session_of(node), node.instance.store
-        [self.shard] = [one for one in self.store.participants if one.replica.id != META_SHARD]
+        self.garbage = node.services.leaders.garbage
+        [self.shard] = [one for one in self.store.services.leaders.led.values() if one.replica.id != META_SHARD]
 
     async def change(self, *statements):
         for statement in statements:
             await run(self.session, statement)
         await until(lambda: not self.node.metrics()["commit_marks"])
+        await self.store.membership.renew()
 
     def versions(self):
         return [key for key, _ in self.shard.replica.engine.scan(*mvcc.versions_of(b"", b"\xff"))]
 
     async def collected(self):
         """The versions that are left when nothing more is due."""
-        while any(self.store.garbage._queues.values()) or self.store.garbage.collect():
-            self.store.garbage.collect()
+        while self.shard.garbage or self.garbage.collect():
+            self.garbage.collect()
             await self.shard.ordered(garbage.Collect(()))
         await self.shard.ordered(garbage.Collect(()))
         return self.versions()
 
     async def much_later(self):
-        self.store.garbage._newest_timestamp = lambda: self.store.oracle.last + garbage.STONES_US
+        self.garbage._stones = deque((0, entry) for _, entry in self.garbage._stones)
         return await self.collected()
 
 
@@ -76,17 +75,16 @@ async def test_of_many_deleted_rows_a_few_stay_for_a_while_and_nobody_sees_them(
         assert await table.much_later() == []
 
 
-@pytest.mark.parametrize("remote", [False, True])
-async def test_a_sweep_leaves_stones_too_and_later_ones_lift_them(remote, monkeypatch):
+async def test_a_sweep_leaves_stones_too_and_later_ones_lift_them(monkeypatch):
     monkeypatch.setattr(garbage, "SWEEP_PAUSE_SECONDS", 0)
     async with running_node() as node:
         table = Table(node)
         await table.change(*FILL, "DELETE FROM t")
-        before, collector = table.versions(), table.store.garbage
-        for queue in collector._queues.values():
-            queue.clear()  # as after a restart
+        before, collector = table.versions(), table.garbage
+        collector._unswept.clear()
+        table.shard.garbage.clear()  # as after a restart
         collector._retention_us = 0
-        shard = as_led_elsewhere(table) if remote else table.shard
+        shard = table.shard
         await collector.sweep(shard)
         after = await table.collected()
         assert 0 < len(after) < len(before) / 10
@@ -103,21 +101,12 @@ async def test_a_row_with_very_many_versions_is_swept_in_several_commands_and_it
     async with running_node() as node:
         table = Table(node)
         await table.change(FILL[0], "INSERT INTO t VALUES (1, 0)", *["UPDATE t SET n = n + 1"] * 100, "DELETE FROM t")
-        collector = table.store.garbage
+        collector = table.garbage
         collector._retention_us = 0
         await collector.sweep(table.shard)
         assert [mvcc.is_row(key) for key in table.versions()] == [False]
         await collector.sweep(table.shard)
         assert table.versions() == []
-
-
-def as_led_elsewhere(table):
-    """The shard, with its sweeps answered as for another node."""
-    replica = table.shard.replica
-    service = ShardService(table.store.host, Mock(), Mock())
-    head = Head(replica.id, table.store.serving_term, replica.descriptor.epoch, 0)
-    remote = SimpleNamespace(sweep=lambda *asked: service.answer(Sweep(head, *asked)))
-    return SimpleNamespace(remote=remote, replica=replica, descriptor=replica.descriptor, term=1)
 
 
 async def test_garbage_that_was_noted_before_a_split_is_collected_in_both_shards(monkeypatch):
@@ -126,10 +115,13 @@ async def test_garbage_that_was_noted_before_a_split_is_collected_in_both_shards
         table = Table(node)
         await table.change(*FILL, "DELETE FROM t")
         await node.operations.split(table.shard.replica.id, mvcc.key_of(table.versions()[ROWS]))
-        shards = [one for one in table.store.participants if one.replica.id != META_SHARD]
+        shards = [one for one in table.store.services.leaders.led.values() if one.replica.id != META_SHARD]
         assert len(shards) == 2
+        await until(lambda: all(shard.open for shard in shards))
         monkeypatch.setattr(garbage, "STONES_US", 0)
-        while table.store.garbage:
-            table.store.garbage.collect()
+        while table.garbage:
+            await table.store.membership.renew()
+            table.garbage.collect()
+            await shards[0].ordered(garbage.Collect(()))
         for table.shard in shards:
             assert await table.collected() == []

@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from shardforge.ids import TxnId
-from shardforge.txn.deadlock import choose_victim, find_cycle
-from shardforge.txn.locks import LockStrength, LockTable
+from shardforge.shard.leader.deadlock import Edge, choose_victim, find_cycle
+from shardforge.shard.leader.locks import LockStrength, LockTable
 
 KS, S, NKU, FU, U = LockStrength
 A, B, C, D = (TxnId(number) for number in range(1, 5))
@@ -151,14 +151,16 @@ def test_blockers_are_holders_and_earlier_waiters():
         ({1: [2]}, 1, []),
         ({1: [2], 2: [1]}, 1, [1, 2]),
         ({1: [3, 2], 3: [4], 2: [5], 5: [1]}, 1, [1, 2, 5]),
-        ({1: [2], 2: [3], 3: [2]}, 1, []),
+        ({1: [2], 2: [3], 3: [2]}, 1, [2, 3]),
         ({1: [2, 3], 2: [3], 3: []}, 1, []),
     ],
     ids=["none", "two", "longer", "another's", "diamond"],
 )
 def test_cycles(edges, start, cycle):
-    assert find_cycle(TxnId(start), lambda txn: edges.get(txn, [])) == cycle
+    found = find_cycle([start], lambda txn: [Edge(txn, edges.get(txn, []), 1, 0, overtakes=False)])
+    assert [edge.waiter for edge in found] == cycle
 
 
 def test_the_victim_is_the_youngest():
-    assert choose_victim([TxnId(7), TxnId(9), TxnId(8)]) == 9
+    cycle = [Edge(TxnId(txn), [], 1, began_us, overtakes=False) for txn, began_us in ((7, 5), (8, 5), (9, 4))]
+    assert choose_victim(cycle).waiter == 8

@@ -10,11 +10,12 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.shard.leader import resolution
+from shardforge.shard.leader.leader import Leader
 from shardforge.storage import mvcc
-from shardforge.txn import resolution
-from shardforge.txn.shards.split import drained, loads_paused
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.peers import until
 
 ROWS = 5000
 SMALL = replace(
@@ -38,11 +39,14 @@ def store_of(node: Node):
     return node.instance.store
 
 
+def leaders(node: Node) -> list[Leader]:
+    return [shard.leader for shard in store_of(node).router.shards if shard.leader is not None]
+
+
 def intents(node: Node) -> int:
-    store = store_of(node)
     return sum(
         1
-        for one in store.participants
+        for one in leaders(node)
         for _ in mvcc.intents(one.replica.engine, one.descriptor.span.start, one.descriptor.span.end)
     )
 
@@ -52,14 +56,13 @@ async def at_rest(node: Node) -> None:
     store = store_of(node)
     async with asyncio.timeout(20):
         while (  # noqa: ASYNC110 - a condition over several shards
-            any(one.pending.commits for one in store.participants)
-            or len(store.locks)
-            or store.coordinator.streaming
+            any(one.pending.commits or len(one.locks) for one in leaders(node))
+            or store.coordinator.live
             or store.coordinator.memory.used
             or intents(node)
         ):
             await asyncio.sleep(0)
-    assert not any(one.streams for one in store.participants)
+    assert not any(one.streams for one in leaders(node))
 
 
 FILL = f"INSERT INTO t SELECT g, 'x' || g, -g FROM generate_series(1, {ROWS}) g"
@@ -192,7 +195,7 @@ async def test_others_wait_for_its_rows_as_for_any(node: Node) -> None:
     error = await failure(other, "SELECT * FROM t WHERE a = 5 FOR UPDATE NOWAIT")
     assert error.sqlstate == "55P03"
     waiting = asyncio.ensure_future(run(other, "UPDATE t SET b = b || '!' WHERE a = 5"))
-    while not store_of(node).locks.waiting:  # noqa: ASYNC110 - another task's
+    while not any(leader.locks.waiting for leader in leaders(node)):  # noqa: ASYNC110 - another task's
         await asyncio.sleep(0)
     await run(one, "COMMIT")
     await waiting
@@ -237,18 +240,19 @@ async def test_serializable_transactions_heed_it(node: Node) -> None:
 @given_by(on_node)
 async def test_its_shards_are_not_reshaped_while_it_lives(node: Node) -> None:
     session = session_of(node)
-    store = store_of(node)
     await run(session, "BEGIN")
     await run(session, FILL)
-    held = [one for one in store.participants if one.streams]
+    held = [one for one in leaders(node) if one.streams]
     assert held
     for one in held:
         with pytest.raises(DatabaseError, match="large transaction"):
-            await drained(store.coordinator, node.clock, one)
+            async with one.loads_paused(0):
+                pytest.fail("it may be split")
     await run(session, "COMMIT")
     await at_rest(node)
     for one in held:
-        await drained(store.coordinator, node.clock, one)
+        async with one.loads_paused(0):
+            assert not one.occupied
 
 
 @given_by(on_node)
@@ -256,42 +260,44 @@ async def test_a_split_by_hand_waits_for_it_and_keeps_nobody_waiting(node: Node)
     session, other, store = session_of(node), session_of(node), store_of(node)
     await run(session, "BEGIN")
     await run(session, FILL)
-    held = next(one for one in store.participants if one.streams)
-    held.drain_seconds = 0.0  # its intents must be resolved before any writer is stopped
+    held = next(one for one in leaders(node) if one.streams)
     split = asyncio.create_task(node.controller.splitting.split(held.replica.id, None))
     for number in range(1, 20):
         await run(other, f"INSERT INTO t VALUES (-{number}, '', {number})")
     assert not split.done()
     await run(session, "COMMIT")
-    assert await split in [one.replica.id for one in store.participants]
+    assert await split in [replica.id for replica in store.host.replicas]
     assert await run(other, "SELECT count(*) FROM t") == [(ROWS + 19,)]
 
 
 @given_by(on_node)
 async def test_while_loads_are_paused_only_large_transactions_wait(node: Node) -> None:
     store = store_of(node)
-    async with loads_paused(store, node.clock, store.participants[0].replica.id, 1) as paused:
+    paused = leaders(node)[0]
+    async with paused.loads_paused(1):
         fill = asyncio.create_task(run(session_of(node), FILL))
-        while not store.coordinator.load_fences._waiters:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: any(one.streamed for one in store.coordinator.live.values()))
         for number in range(1, 20):
             await run(session_of(node), f"INSERT INTO t VALUES (-{number}, '', {number})")
         assert not paused.occupied
+        assert not fill.done()
     await fill
 
 
+@pytest.mark.parametrize(("end", "rows"), [("COMMIT", ROWS), ("ROLLBACK", 0)])
 @given_by(on_node)
-async def test_a_lost_leadership_costs_a_retry_and_leaves_nothing(node: Node) -> None:
+async def test_it_outlives_its_leaders_and_leaves_nothing(node: Node, *, end: str, rows: int) -> None:
     session = session_of(node)
     store = store_of(node)
     await run(session, "BEGIN")
     await run(session, FILL)
-    streamed = next(iter(session.transaction().streamed.terms))
-    session.transaction().streamed.terms[streamed] -= 1  # as if it had been led again since
-    error = await failure(session, "COMMIT")
-    assert error.sqlstate == "40001"
+    for leader in leaders(node):
+        store.services.leaders.renew(leader)
+    assert await run(session_of(node), "SELECT count(*) FROM t") == [(0,)]
+    assert await run(session, "SELECT count(*) FROM t") == [(ROWS,)]
+    await run(session, end)
     await at_rest(node)
-    assert await run(session, "SELECT count(*) FROM t") == [(0,)]
+    assert await run(session, "SELECT count(*) FROM t") == [(rows,)]
     assert not store.coordinator.active
 
 

@@ -61,12 +61,12 @@ async def test_a_lock_waits_for_the_commit_and_returns_what_it_wrote(store: Stor
 
 
 @given_by(on_store)
-async def test_a_lock_that_an_election_broke_is_taken_again_as_it_was(store: Store):
-    one = store.coordinator.begin(RC)
+async def test_a_lock_outlives_the_tenure_that_granted_it(store: Store):
+    one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
-    held = one.locks[A]
-    held.participant.locks.release(A, one.id)
-    one.locks[A] = held._replace(term=held.term - 1)
+    store.services.leaders.renew(store.router.shard_of(A).leader)
+    assert not (await lock(two, A, policy=WaitPolicy.SKIP))[0].granted
+    await two.rollback()
     await lock(one, A, strength=LockStrength.KEY_SHARE)  # as a foreign key's check does
     one.put(A, b"new")
     await one.commit()
@@ -278,7 +278,8 @@ def test_a_large_commit_goes_in_pieces(monkeypatch):
 
 @given_by(on_store)
 async def test_hot_rows_are_collected(store: Store):
-    store.garbage._retention_us = 0
+    garbage = store.services.leaders.garbage
+    garbage._retention_us = 0
     for number in range(50):
         transaction = store.coordinator.begin(RC)
         await lock(transaction, A)
@@ -291,12 +292,14 @@ async def test_hot_rows_are_collected(store: Store):
         await lock(transaction, A)
         transaction.delete(A) if value is None else transaction.put(A, value)
         await transaction.commit()
-    assert store.garbage.collect() == 49, "all but the version that the reader needs, and newer"
+    await store.membership.renew()
+    assert garbage.collect() == 49, "all but the version that the reader needs, and newer"
     await store.host.drain()
     assert await reader.get(A) == b"49"
     await reader.rollback()
-    store.garbage.collect()
+    await store.membership.renew()
+    garbage.collect()
     await store.host.drain()
-    assert len(store.garbage) == 0
-    engine = store.router.shard_of(A).replica.engine
+    assert len(garbage) == 0
+    engine = store.router.shard_of(A).leader.engine
     assert list(engine.scan(b"v", b"w")) == []

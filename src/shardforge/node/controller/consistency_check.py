@@ -1,6 +1,6 @@
 """Proof that a shard's replicas hold the same: each digests its whole engine as of one and the same applied entry.
 
-Any node passes the question to the leading node, and that to the shard's leader. The leader names an entry a little
+Any node passes the question to the controller, and that to the shard's leader. The leader names an entry a little
 ahead, has every member watch for it, and drives the log there; whoever applies it keeps the engine's state of that
 moment and digests that in the background. State machines that are equal at an entry are equal byte for byte, applied
 index and membership included, so any difference is damage or a mistake of ours.
@@ -22,8 +22,8 @@ from msgspec.structs import asdict
 
 from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.calls import NOTHING, Calls, Method, R
 from shardforge.ports import Blocking
+from shardforge.shard.calls import NOTHING, Calls, Method, R
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
 from shardforge.storage.engine import Snapshot
@@ -59,7 +59,7 @@ class Digest(msgspec.Struct, frozen=True, array_like=True):
 
 
 VERIFY = Method("verify", ShardId, dict[str, Any], VERIFY_SECONDS)
-"""Asks the leading node, through any other, for the comparison of one shard's replicas."""
+"""Asks the controller, through any other, for the comparison of one shard's replicas."""
 COMPARE = Method("verify.led", ShardId, dict[str, Any], VERIFY_SECONDS)
 """Asks a shard's leader for it."""
 WATCH = Method("digest.watch", Watch, NOTHING, 2.0)
@@ -114,7 +114,7 @@ class Verification:
         calls: Calls,
         leader: Callable[[ShardId], NodeId | None],
     ) -> None:
-        """`leader`: who leads a shard, as the leading node knows. Raises QueryError: there is no such shard."""
+        """`leader`: who leads a shard, as the controller knows. Raises QueryError: there is no such shard."""
         self._host = host
         self._blocking = blocking
         self._calls = calls
@@ -128,7 +128,7 @@ class Verification:
     # ---- asked of this node ----------------------------------------------------------------------
 
     async def verify(self, shard: ShardId) -> dict[str, Any]:
-        """How a shard's replicas compare, by the leading node. Raises DatabaseError."""
+        """How a shard's replicas compare, by the controller. Raises DatabaseError."""
         return await self._calls.to_serving(VERIFY, shard)
 
     async def _on_verify(self, shard: ShardId) -> dict[str, Any]:

@@ -1,20 +1,21 @@
-"""The cluster's controller, on the leading node: it asks every node how it is, and moves replicas step by step.
+"""The cluster's controller: it asks every node how it is, and moves replicas step by step.
 
-Runs for one leader term. It holds no decision of its own: `cluster.members` says who belongs, `cluster.goal` what to
-do next for each shard; this asks, writes rows and proposes. Every round begins from what the nodes say now, so a round
-that was cut short is taken up by the next one, here or at the next leading node.
+It holds no decision of its own: `cluster.members` says who belongs, `cluster.goal` what to do next for each shard; this
+asks, writes rows and proposes. Every round begins from what the nodes say now, so a round that was cut short is taken
+up by the next one, here or at the next controller.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
-from shardforge.cluster.goal import Goal, next_step, nodes_of, voters_of
+from shardforge.cluster.goal import nodes_of, voters_of
 from shardforge.cluster.health import GroupState, Health, Problems, ReplicaState
 from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.liveness import Liveness, Sight
@@ -31,38 +32,41 @@ from shardforge.cluster.members import (
     superseded,
 )
 from shardforge.cluster.placement import View
-from shardforge.cluster.plan import History, Settings, plan_of
-from shardforge.errors import ConsensusError, DatabaseError, QueryError
+from shardforge.cluster.plan import TRANSFER_SECONDS, History, Settings, plan_of
+from shardforge.cluster.usage import Usage
+from shardforge.config import Config
+from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.node.agent import CREATE, DROP, REPORT, NodeAgent
+from shardforge.node.agent import REPORT, NodeAgent
 from shardforge.node.controller.merges import ShardMerger
 from shardforge.node.controller.overview import ShardSight, overview
-from shardforge.node.controller.replacement import Damaged, ReplicaReplacer
+from shardforge.node.controller.replacement import ReplicaReplacer
+from shardforge.node.controller.replicas import ReplicaKeeper
+from shardforge.node.controller.shard_map import ShardMap
 from shardforge.node.controller.shard_moves import ShardMoves
 from shardforge.node.controller.splits import ShardSplitter
 from shardforge.node.membership.rows import MemberRows
 from shardforge.node.reports import (
     AddressBook,
-    Drop,
     NodeReport,
-    report_of,
 )
 from shardforge.node.shard_leaders import ShardLeaders
-from shardforge.ports import Clock, Network
-from shardforge.raft.confchange import ChangeKind, ConfChange
-from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.host import Host
+from shardforge.ports import Clock
 from shardforge.shard.replica import Replica
 from shardforge.storage.space import Pressure
-from shardforge.txn.closed import Closed, closed_now
+from shardforge.txn.shards.controller_term import ControllerTerm
 from shardforge.txn.store import Store
 
 ROUND_SECONDS = 0.5
 HURRY_SECONDS = 0.05
+STEP_SECONDS = 0.1
+"""The pause between rounds while replicas move, because each step waits for a report."""
+SECONDS_A_SHARD = 0.0005
+"""The least pause between rounds, for each shard: planning must leave the process to its other work."""
 FILL_RATE = 500e6
 """Bytes a second: several times what writers can put on a disk."""
 BALANCE_SECONDS = 3.0
-"""How often the controller looks whether replicas and leaders are spread evenly."""
+"""How often the controller looks whether replicas and leaders are spread evenly, unless it is moving some."""
 LOOK_SECONDS = 0.5
 """How long whoever asks for the cluster's status waits for nodes that do not answer."""
 SILENT_SECONDS = 2 * ROUND_SECONDS + REPORT.seconds
@@ -72,61 +76,52 @@ EVENTS_MAX = 200
 log = logging.getLogger("shardforge.cluster")
 
 
-def described(change: ConfChange) -> str:
-    """A membership change in words."""
-    words = {
-        ChangeKind.ADD_VOTER: "votes",
-        ChangeKind.ADD_LEARNER: "learns",
-        ChangeKind.REMOVE: "goes",
-    }
-    return ", ".join(f"node {c.node} {words.get(c.kind, c.kind.name)}" for c in change.changes)
-
-
 class ClusterController:
-    """Looks after the cluster during one leader term."""
+    """Looks after the cluster while this node leads the meta shard."""
 
     def __init__(
         self,
-        host: Host,
-        network: Network,
+        config: Config,
         peering: NodeAgent,
         store: Store,
         clock: Clock,
         leaders: ShardLeaders,
-        factor: int,
         settings: Settings,
-        down_after: float,
         give_way: Callable[[NodeId], None],
     ) -> None:
+        host, term = store.host, ControllerTerm(store, clock)
         self.history = History(settings.rest_seconds)
-        self.moves = ShardMoves(self, store, clock, leaders)
-        self.splitting: ShardSplitter | None = None
-        """The splitter of shards in this leader term."""
+        self.map = ShardMap(term, store.access, clock, leaders, self._leader_of)
+        self.moves = ShardMoves(self, host.node, leaders)
+        self.splitting = ShardSplitter(self, clock, config.sharding)
+        self.merging = ShardMerger(self, clock, config.sharding)
         self._replacer = ReplicaReplacer(self, leaders)
-        self.merging: ShardMerger | None = None
-        """The merger of shards in this leader term."""
+        self._keeper = ReplicaKeeper(peering.calls, leaders, self.event)
         self.members: list[Member] = []
         self.reports: dict[NodeId, NodeReport] = {}
+        """The latest report of each other node."""
         self._host = host
-        self._network = network
         self._peering = peering
-        self._rows = MemberRows(store.coordinator)
-        self._store = store
+        self._rows = MemberRows(term)
+        self._authority = store.services.authority
         self._clock = clock
-        self._leaders = leaders
-        self._factor = factor
+        self._factor = config.replication.factor
         self._settings = settings
-        self._balanced_at = 0.0
+        self._balanced_at = self._asked_at = self._stepped_at = -math.inf
+        self._watched: set[NodeId] = set()
+        """The nodes whose next report a move or transfer waits for."""
         self._give_way = give_way
         self.began = self.now()
         self.health = Health()
+        self.usage = Usage(self.began)
+        down_after = config.replication.down_after_sec
         self.liveness = Liveness(host.node, self.began, silent_after=SILENT_SECONDS, down_after=down_after)
         self._unheard: set[NodeId] = set()
         """The nodes that did not answer the last time."""
         self._repairs_told: dict[NodeId, list[str]] = {}
         self.events: deque[dict[str, object]] = deque(maxlen=EVENTS_MAX)
         """The cluster's recent events, oldest first."""
-        self._term = host.meta.led_term
+        self._term = term.number
         self._changing = asyncio.Lock()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
         self._changed = asyncio.Event()
@@ -142,11 +137,8 @@ class ClusterController:
         for shard in shards:
             self.history.touch(shard, self.now())
 
-    def _closed(self) -> Closed:
-        return closed_now(self._store.oracle.last, self._store.participants)
-
     def _on_change(self, _replica: Replica) -> None:
-        if self._host.disk.full and not self._store.coordinator.full and self._host.alone:
+        if self._host.disk.full and not self._authority.full and self._host.alone:
             self._look_for_room(self.shards())  # at once: its replicas refuse writes, whose clients ask for the reason
         self.wake()
 
@@ -168,6 +160,7 @@ class ClusterController:
         observers: Collection[NodeId] = (),
     ) -> None:
         """Learn who the members are; before anybody was noted the founders, some as observers. Raises DatabaseError."""
+        await self.map.load()
         self.members = await self._rows.load()
         now_us = self._clock.wall_us()
         if not self.members:
@@ -183,6 +176,7 @@ class ClusterController:
         """Ask nobody any more."""
         self._host.unlisten(self._on_change)
         await self.moves.close()
+        await self.map.close()
         for task in self._asking.values():
             task.cancel()
         await asyncio.gather(*self._asking.values(), return_exceptions=True)
@@ -200,8 +194,9 @@ class ClusterController:
         nodes = [(member.id, member.address) for member in present(self.members)]
         observers = [member.id for member in present(self.members) if member.observer]
         version = max(self._clock.wall_us(), self._peering.book.version + 1)
-        book = AddressBook(version, self._host.node, nodes, observers, self._term)
-        self._peering.learn(book)
+        machines = {member.id: member.machine for member in present(self.members) if member.machine}
+        self._peering.learn(AddressBook(version, self._host.node, nodes, observers, self._term, machines))
+        self._ask_all()  # at once, because leaders answer a newcomer only when they have its address
         await self._peering.keep()
         self._changed.set()
 
@@ -268,7 +263,7 @@ class ClusterController:
 
     def view(self) -> View:
         """The nodes as placement sees them now."""
-        return View(self.members, self.sight(), self._factor, self._full())
+        return View(self.members, self.sight(), self._factor, self._full(), self.usage.processes)
 
     def _full(self) -> set[NodeId]:
         """The nodes whose disks are full."""
@@ -278,26 +273,34 @@ class ClusterController:
     def _look_for_room(self, sights: Iterable[ShardSight]) -> None:
         """Refuse what makes data grow while some shard has no majority with room for it."""
         full = self._full()
-        self._store.garbage.others_lack_space = any(report.pressure for report in self.reports.values())
+        self._authority.lacks_space = self._host.lacks_space() or any(
+            report.pressure for report in self.reports.values()
+        )
         stuck = any(
             2 * sum(node not in full for node in sight.members.voters) <= len(sight.members.voters) for sight in sights
         )
         nodes = ", ".join(map(str, sorted(full)))
         words = f"the disks of nodes {nodes} are full" if len(full) > 1 else f"the disk of node {nodes} is full"
         reason = words if stuck else ""
-        if reason != self._store.coordinator.full:
-            self._store.coordinator.full = reason
+        if reason != self._authority.full:
+            self._authority.full = reason
             self.event(f"{reason}: only reads and deletes go on" if reason else "there is room for writes again")
 
     def _ask_all(self) -> None:
-        for member in present(self.members):
-            if member.id != self._host.node and member.id not in self._asking:
-                task = asyncio.create_task(self._ask(member.id), name=f"ask-{member.id}")
-                self._asking[member.id] = task
+        self._asked_at = self.now()
+        self._ask_some(member.id for member in present(self.members))
+
+    def _ask_some(self, nodes: Iterable[NodeId]) -> None:
+        for node in nodes:
+            if node != self._host.node and node not in self._asking:
+                self._asking[node] = asyncio.create_task(self._ask(node), name=f"ask-{node}")
 
     async def _ask(self, node: NodeId) -> None:
         try:
-            report = await self._peering.calls.to(node, REPORT, (self._peering.book, self._closed()))
+            told = None
+            while told is not self._peering.book:
+                told = self._peering.book
+                report = await self._peering.calls.to(node, REPORT, told)
             if node not in self.reports or self.reports[node].pressure != report.pressure:
                 self._changed.set()
             self.reports[node] = report
@@ -317,7 +320,7 @@ class ClusterController:
         if asked:
             await asyncio.wait(asked.values(), timeout=LOOK_SECONDS)
         sights = self.shards()
-        self._look_after(sights, self.now())
+        self._look_after(sights, self._told(), self.now())
         found = {shard: dict(problems) for shard, problems in self.health.problems.items()}
         silent = self._unheard | {node for node, task in asked.items() if not task.done()}
         for sight in sights:
@@ -342,94 +345,99 @@ class ClusterController:
         """Work until cancelled."""
         while True:
             self._changed.clear()
-            self._peering.offer(self._closed())  # for when this node reaches no majority any more
-            self._ask_all()
+            if self.now() >= self._asked_at + self._pause() - HURRY_SECONDS:
+                self._ask_all()
+            self._ask_some(sorted(self._watched))
+            if awaited := [task for node, task in self._asking.items() if node in self._watched]:
+                await asyncio.wait(awaited, timeout=STEP_SECONDS)
             try:
                 await self._round()
             except DatabaseError as error:
                 log.warning("the cluster could not be looked after: %s", error)
+            await self._clock.sleep(min(self._pause(), SECONDS_A_SHARD * len(self.map.shards)))
+            due = self._asked_at + self._pause() - self.now()
             try:
-                async with asyncio.timeout(self._pause()):
+                async with asyncio.timeout(min(due, STEP_SECONDS) if self._watched else due):
                     await self._changed.wait()
             except TimeoutError:
                 continue
 
     def _pause(self) -> float:
-        """The seconds until the next round: fewer where writers could fill another node's disk meanwhile."""
+        """The seconds between two reports: fewer where writers could fill another node's disk meanwhile."""
         left = [one.free_bytes for one in self.reports.values() if one.disk_bytes and one.pressure < Pressure.FULL]
         return max(HURRY_SECONDS, min([ROUND_SECONDS, *(free / FILL_RATE for free in left)]))
 
+    def _told(self) -> dict[NodeId, NodeReport]:
+        return {**self.reports, self._host.node: self._peering.report()}
+
     def shards(self) -> list[ShardSight]:
         """Every shard, as far as it can be told of."""
-        return overview(self._store.participants, self._host, self.reports)
+        return overview(self.map.shards, self._told(), self.usage, self.health.problems)
+
+    def _leader_of(self, shard: ShardId) -> NodeId | None:
+        """The leader of a shard by its replicas, which know it also while the shard is sealed."""
+        said = [one for report in self._told().values() for one in report.shards if one.shard == shard and one.lead]
+        return max(said, key=lambda one: one.term).lead if said else None
 
     def sight_of(self, shard: ShardId) -> ShardSight:
         """One shard. Raises QueryError 42704, ConsensusError when nothing is known of it yet."""
-        if all(participant.replica.id != shard for participant in self._store.participants):
-            raise QueryError(f"there is no shard {shard}", "42704")
+        self.map.find(shard)
         for sight in self.shards():
             if sight.descriptor.id == shard:
                 return sight
         raise ConsensusError(f"nothing is known of shard {shard} yet", hint="Try again in a moment.")
 
     async def _round(self) -> None:
-        now = self.now()
+        now, told, shards = self.now(), self._told(), self.map.shards
         self.liveness.listen(now)
-        sights = {sight.descriptor.id: sight for sight in self.shards()}
-        self.moves.keep_up(sights)
-        self._look_after(sights.values(), now)
+        sights = {sight.descriptor.id: sight for sight in overview(shards, told, self.usage, self.health.problems)}
+        whole = self.map.whole and len(sights) == len(shards)
+        processes = {node: told[node].use for node in self.sight().alive if node in told}
+        self.usage.note(processes, {shard: sight.measured for shard, sight in sights.items()}, now)
+        self._look_after(sights.values(), told, now)
         self._look_for_room(sights.values())
-        balancing = now - self._balanced_at > BALANCE_SECONDS and len(sights) == len(self._store.participants)
+        hurried = now - self._stepped_at < BALANCE_SECONDS
+        view, reshaped = self.view(), self.map.busy
+        pending = {one.shard for one, began in self.history.transfers.items() if now - began <= TRANSFER_SECONDS}
+        known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard everybody yet
+        due = known and (hurried or now - self._balanced_at > BALANCE_SECONDS)
+        balancing = whole and (due or len(shards) == 2)  # the only data shard follows the controller at once
         if balancing:
             self._balanced_at = now
-        self.history.keep([participant.replica.id for participant in self._store.participants])
-        view = self.view()
-        plan = plan_of(
-            view,
-            [sight.state for sight in sights.values()],
-            self.history,
-            self._settings,
-            now,
-            prefer=self._host.node,
-            balancing=balancing,
-        )
+            self.history.keep(sights)
+        states = [one.state._replace(occupied=True) if n in reshaped else one.state for n, one in sights.items()]
+        plan = plan_of(view, states, self.history, self._settings, now, balancing=balancing)
         self.moves.look(sights)
         for move in plan.moves:
             self.event(f"shard {move.shard}: moves from node {move.source} to node {move.target}")
         for transfer in plan.transfers:
-            self.lead_remotely(transfer)
-            if transfer.shard == META_SHARD:
-                return
+            if transfer.shard not in pending:
+                self.hand_over(transfer)
         handed = {transfer.shard for transfer in plan.transfers}
-        mended = await self._replacer.look(sights, self.damaged(), self.health.working)
-        handed |= mended
-        for shard, goal in plan.goals.items():
-            if shard not in handed and not self.moves.busy(shard):
-                await self._step(sights[shard], goal, view.sight)
-        if balancing and self.merging is not None:
-            busy = {*handed, *plan.goals, *self.history.under_way}
-            self.merging.look(list(sights.values()), busy, now)
-        await self._make_missing(sights)
-        await self._remove_spare(
-            {
-                shard: sight
-                for shard, sight in sights.items()
-                if (shard in mended or shard not in plan.goals) and not sight.changing
-            }
-        )
-        await self._let_leave(sights)
+        if META_SHARD in handed:
+            return
+        damaged = {node: report.damaged for node, report in told.items()}
+        mended = await self._replacer.look(sights, damaged, self.health.working)
+        waiting = handed | mended | reshaped
+        steps = [(sights[n], goal) for n, goal in plan.goals.items() if n not in waiting and not self.moves.busy(n)]
+        if await self._keeper.step(steps, view.sight.alive, now) or handed - pending:
+            self._stepped_at, hurried = now, True
+        watched = {sights[shard].leader for shard in plan.goals} | {one.target for one in self.history.transfers}
+        self._watched = {node for node in view.sight.alive if hurried and node in watched}
+        steady = {n: one for n, one in sights.items() if (n in mended or n not in plan.goals) and not one.changing}
+        await self._tend({n: one for n, one in sights.items() if n not in reshaped}, steady)
+        if whole and not reshaped:
+            await self._let_leave(sights)
 
-    def lead_remotely(self, transfer: Transfer) -> None:
-        """Let another node lead a shard; of the meta shard, serve."""
+    def hand_over(self, transfer: Transfer) -> None:
+        """Let another node lead a shard. With the meta shard it becomes the controller."""
         if transfer.shard == META_SHARD:
             self._give_way(transfer.target)
         else:
-            self.history.hand_over(transfer.shard, self.now())
             self.moves.hand_over(transfer)
 
-    def _look_after(self, sights: Iterable[ShardSight], now: float) -> None:
+    def _look_after(self, sights: Iterable[ShardSight], told: Mapping[NodeId, NodeReport], now: float) -> None:
         """Find out which replicas do not work, and say so."""
-        told = {**self.reports, self._host.node: report_of(self._host, "", "", serving=True)}
         replicas: dict[ShardId, dict[NodeId, ReplicaState]] = {}
         for node, report in told.items():
             for one in report.shards:
@@ -453,68 +461,13 @@ class ClusterController:
             for what in report.repaired[known:]:
                 self.event(f"node {node}: {what}")
 
-    def damaged(self) -> Damaged:
-        """The damaged replicas of each node that has any, by what the nodes said last."""
-        found = {node: report.damaged for node, report in self.reports.items()}
-        found[self._host.node] = {shard: damage.message for shard, damage in self._host.damaged().items()}
-        return found
-
-    async def _step(self, shard: ShardSight, goal: Goal, sight: Sight) -> None:
-        if shard.changing or shard.leader is None:
-            return
-        step = next_step(shard.members, goal, shard.match, shard.last, sight.alive)
-        if step is None:
-            return
-        try:
-            for node in step.create:
-                await self._create(shard.descriptor, node)
-            if await self._leaders.change(shard.leader, shard.descriptor.id, step.change):
-                self.event(f"shard {shard.descriptor.id}: {described(step.change)}")
-        except DatabaseError as error:
-            log.debug("shard %d is not changed now: %s", shard.descriptor.id, error)
-
-    async def _create(self, descriptor: ShardDescriptor, node: NodeId) -> None:
-        await self._peering.calls.to(node, CREATE, [replace(descriptor, voters=())])
-
-    async def _make_missing(self, sights: Mapping[ShardId, ShardSight]) -> None:
-        """Have members make replicas that they miss: they got a shard's state from after it was split."""
-        for node, held in self._holdings():
-            for shard, sight in sights.items():
-                if node in nodes_of(sight.members) and shard not in held:
-                    try:
-                        await self._create(sight.descriptor, node)
-                    except DatabaseError as error:
-                        log.debug("node %d has no shard %d yet: %s", node, shard, error)
-
-    async def _remove_spare(self, sights: Mapping[ShardId, ShardSight]) -> None:
-        """Have nodes delete replicas that their groups removed, and those of shards that are a part of others."""
-        ended = {row.id: row.heir for row in self._store.rows.values() if row.ended}
-        for node, held in self._holdings():
-            gone = [
-                drop
-                for shard in sorted(held & sights.keys())
-                if (drop := await self._spare(sights[shard], node)) is not None
-            ]
-            gone += [Drop(shard, 0, ended[shard]) for shard in held if shard in ended]
-            if not gone:
-                continue
-            try:
-                await self._peering.calls.to(node, DROP, gone)
-            except DatabaseError as error:
-                log.debug("node %d keeps replicas for now: %s", node, error)
-            self._forget({drop.shard for drop in gone}, node)
-
-    async def _spare(self, shard: ShardSight, node: NodeId) -> Drop | None:
-        """How to remove a replica, if its group's leader says now that it is none of it."""
-        members = shard.members
-        if shard.leader is None or members.voters_outgoing or node in nodes_of(members):
-            return None
-        try:
-            index = await self._leaders.spare(shard.leader, shard.descriptor.id, node)
-        except DatabaseError as error:
-            log.debug("node %d keeps its replica of shard %d: %s", node, shard.descriptor.id, error)
-            return None
-        return Drop(shard.descriptor.id, index)
+    async def _tend(self, sights: Mapping[ShardId, ShardSight], steady: Mapping[ShardId, ShardSight]) -> None:
+        """Have nodes make the replicas that they miss, and delete those that `steady` or ended shards do not need."""
+        holdings, ended = self._holdings(), self.map.heirs
+        await self._keeper.make_missing([sight for shard, sight in sights.items() if shard not in ended], holdings)
+        for node, held in holdings.items():
+            if dropped := await self._keeper.remove_spare(node, held, steady, ended):
+                self._forget(dropped, node)
 
     def _forget(self, shards: Collection[ShardId], node: NodeId) -> None:
         """Drop a node's reports of the replicas that it was told to remove, and keep its other reports."""
@@ -524,24 +477,25 @@ class ClusterController:
             damaged = {shard: why for shard, why in report.damaged.items() if shard not in shards}
             self.reports[node] = replace(report, shards=rest, damaged=damaged)
 
-    def _holdings(self) -> list[tuple[NodeId, set[ShardId]]]:
+    def _holdings(self) -> dict[NodeId, set[ShardId]]:
         """The shards that nodes which were asked lately, and this one, have replicas of."""
         now = self.now()
         asked = {node for node, at in self.heard_at.items() if now - at < 2 * ROUND_SECONDS}
-        others = [
-            (node, {*(shard.shard for shard in report.shards), *report.damaged})
+        others = {
+            node: {*(shard.shard for shard in report.shards), *report.damaged}
             for node, report in self.reports.items()
             if node in asked
-        ]
-        return [*others, (self._host.node, {*(replica.id for replica in self._host.replicas), *self._host.lost})]
+        }
+        return others | {self._host.node: {*(replica.id for replica in self._host.replicas), *self._host.lost}}
 
     async def _let_leave(self, sights: Mapping[ShardId, ShardSight]) -> None:
-        """A node that is to leave has left when no shard needs it any more."""
-        if len(sights) < len(self._store.participants):
-            return
+        """A node that is to leave has left when no shard needs it any more, and it has deleted its replicas.
+
+        The first process of a machine is the last to leave, because the whole machine stops with it.
+        """
         async with self._changing:
             for member in self.members:
-                if member.state != DRAINING:
+                if member.state != DRAINING or self._holdings().get(member.id) or further(self.members, member.id):
                     continue
                 if not any(member.id in nodes_of(sight.members) for sight in sights.values()):
                     await self._put(replace(member, state=LEFT))

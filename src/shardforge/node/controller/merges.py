@@ -1,22 +1,26 @@
-"""The leading node's watch over small neighbours: those that stay small together for a while become one shard.
+"""The controller's watch over small neighbours: those that stay small and quiet for a while become one shard.
 
-Runs for one leader term. Which they are `cluster.merging` says, how it is done `txn.shards.merge`.
+`cluster.merging` says which they are, and `shard_map` merges them.
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING
 
 from shardforge.cluster.merging import Limits, small_neighbours
+from shardforge.cluster.work import fair_load
 from shardforge.config import ShardingConfig
 from shardforge.errors import DatabaseError
-from shardforge.ids import META_SHARD, ShardId
-from shardforge.node.controller.overview import ShardSight
+from shardforge.ids import ShardId
+from shardforge.node.controller.shard_map import MERGED_BYTES_MAX
 from shardforge.ports import Clock
-from shardforge.txn.shards import merge as merging
-from shardforge.txn.store import Store
+from shardforge.txn.shards.shardmap import sticky_of
+
+if TYPE_CHECKING:
+    from shardforge.node.controller.loop import ClusterController
+
+ROUND_SECONDS = 3.0
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -25,50 +29,52 @@ Neighbours = tuple[ShardId, int, ShardId, int]
 
 
 class ShardMerger:
-    """Merges small neighbouring shards during one leader term."""
+    """Merges small neighbouring shards, one pair at a time."""
 
-    def __init__(
-        self,
-        store: Store,
-        clock: Clock,
-        config: ShardingConfig,
-        event: Callable[[str], None],
-        rest: Callable[[ShardId], None],
-    ) -> None:
-        """`rest` is told which shard grew."""
-        self._store = store
+    def __init__(self, controller: ClusterController, clock: Clock, config: ShardingConfig) -> None:
+        self._controller = controller
         self._clock = clock
         self._config = config
-        self._limits = Limits(config.max_shard_size, config.max_shard_load, merging.MERGED_BYTES_MAX)
-        self._event = event
-        self._rest = rest
         self._small_since: dict[Neighbours, float] = {}
-        self._under_way: asyncio.Task[None] | None = None
 
     async def merge(self, left: ShardId) -> ShardId:
         """Make the shard after `left` a part of it now; which that was. Raises QueryError, ConsensusError."""
-        ended = await asyncio.shield(self._store.carry_out(merging.merge(self._store, self._clock, left)))
-        self._event(f"shard {ended} is merged: it is a part of shard {left}")
-        self._rest(left)
+        controller = self._controller
+        ended = await controller.map.merge(left)
+        controller.event(f"shard {ended} is merged: it is a part of shard {left}")
+        controller.usage.forget(ended)
+        controller.rest(left)
         return ended
 
-    def look(self, shards: Sequence[ShardSight], busy: Collection[ShardId], now: float) -> None:
-        """Begin a merge of two neighbours, if they are small for long enough: one at a time."""
-        spare = sum(shard.descriptor.id != META_SHARD for shard in shards) - self._config.initial_shard_count
-        if not self._config.merge_after_sec or spare <= 0:
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        while True:
+            await self._clock.sleep(ROUND_SECONDS)
+            if (left := self.due()) is not None:
+                try:
+                    await self.merge(left)
+                except DatabaseError as error:
+                    log.info("shard %d is not merged now: %s", left, error)
+
+    def due(self) -> ShardId | None:
+        """The left one of two neighbours that have been small for long enough. If they stay two, they wait again."""
+        controller, config = self._controller, self._config
+        known, now = controller.map.shards, controller.now()
+        if not config.merge_after_sec or len(known) - 1 <= config.initial_shard_count:
             self._small_since.clear()
-            return
-        epochs = {shard.descriptor.id: shard.descriptor.epoch for shard in shards}
-        found = small_neighbours([shard.state for shard in shards], self._limits, busy, self._store.sticky)
+            return None
+        view, shards = controller.view(), [sight.state for sight in controller.shards()]
+        if not controller.map.whole or len(shards) < len(known):
+            return None
+        load = min(config.max_shard_load, fair_load(view, shards)) if len(view.able) > 1 else 0
+        busy = controller.history.moving() | {one.id for one in shards if one.occupied or not view.settled(one)}
+        limits = Limits(config.max_shard_size, load, MERGED_BYTES_MAX)
+        found = small_neighbours(shards, limits, busy, sticky_of(controller.map.rows.values()))
+        epochs = {shard.id: shard.epoch for shard in known}
         pairs = [(left, epochs[left], right, epochs[right]) for left, right in found]
         self._small_since = {pair: self._small_since.get(pair, now) for pair in pairs}
-        due = [pair for pair, since in self._small_since.items() if now - since >= self._config.merge_after_sec]
-        if due and (self._under_way is None or self._under_way.done()):
-            del self._small_since[due[0]]  # where it does not come to that, they rest as long again
-            self._under_way = self._store.carry_out(self._try(due[0][0]))
-
-    async def _try(self, left: ShardId) -> None:
-        try:
-            await self.merge(left)
-        except DatabaseError as error:
-            log.info("shard %d is not merged now: %s", left, error)
+        for pair in pairs:
+            if now - self._small_since[pair] >= config.merge_after_sec:
+                del self._small_since[pair]
+                return pair[0]
+        return None

@@ -33,13 +33,13 @@ class Supervisor(Protocol):
         """Note what happened to the cluster."""
         ...
 
-    def lead_remotely(self, transfer: Transfer) -> None:
+    def hand_over(self, transfer: Transfer) -> None:
         """Let another node lead a shard."""
         ...
 
 
 class ReplicaReplacer:
-    """Replaces damaged replicas during one leader term."""
+    """Replaces damaged replicas for one controller."""
 
     def __init__(self, supervisor: Supervisor, leaders: ShardLeaders) -> None:
         self._supervisor = supervisor
@@ -75,7 +75,7 @@ class ReplicaReplacer:
         elif heirs:
             heir = max(heirs, key=lambda voter: (shard.match.get(voter, 0), -voter))
             self._supervisor.event(f"shard {number}: node {leader} has damaged files: {reasons[leader]}")
-            self._supervisor.lead_remotely(Transfer(number, leader, heir))
+            self._supervisor.hand_over(Transfer(number, leader, heir))
             return
         else:
             change = vote_for(shard.members, whole, shard.match, shard.last)

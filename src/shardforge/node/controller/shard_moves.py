@@ -1,8 +1,7 @@
-"""Moves of replicas and leaderships: those that operators ask for, and the leading node's own part in a handover.
+"""Moves of replicas that operators ask for, and transfers of leaderships.
 
-Moves that were asked for begin in the rounds of the controller, as many at a time as others do (`plan.History`). When a
-shard comes to be led here, or ceases to be, commits stand still for a moment (`txn.shards.leader_change`). A transfer
-between two other nodes concerns nobody here. All is forgotten with the leader term.
+Moves that were asked for begin in the rounds of the controller, as many at a time as others do (`plan.History`).
+The next controller knows nothing of them.
 """
 
 from __future__ import annotations
@@ -19,9 +18,6 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import ShardLeaders
-from shardforge.ports import Clock
-from shardforge.txn.shards import leader_change
-from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
@@ -30,14 +26,12 @@ log = logging.getLogger("shardforge.cluster")
 
 
 class ShardMoves:
-    """The moves of one leader term."""
+    """The moves of one controller."""
 
-    def __init__(self, controller: ClusterController, store: Store, clock: Clock, leaders: ShardLeaders) -> None:
+    def __init__(self, controller: ClusterController, node: NodeId, leaders: ShardLeaders) -> None:
         self._controller = controller
-        self._store = store
-        self._clock = clock
         self._leaders = leaders
-        self._node = store.host.node
+        self._node = node
         self._asked: dict[Move, asyncio.Future[bool]] = {}
         """Moves whose end somebody awaits."""
         self._transfers: dict[ShardId, asyncio.Task[None]] = {}
@@ -54,7 +48,7 @@ class ShardMoves:
         controller.wake()
         if not await asyncio.shield(over):
             raise ConsensusError(
-                f"shard {shard} did not move: its nodes or the leading node changed meanwhile",
+                f"shard {shard} did not move: its nodes or the controller changed meanwhile",
                 "55000",
                 hint="See cluster events and cluster shards.",
             )
@@ -64,10 +58,11 @@ class ShardMoves:
         controller, history = self._controller, self._controller.history
         chosen = [one.state for one in controller.shards() if only is None or one.descriptor.id in only]
         under_way = {move.shard: move for move in history.asked} | history.under_way
-        moves, transfers = scattering(controller.view(), chosen, under_way, self._node)
+        moves, transfers = scattering(controller.view(), chosen, under_way)
         history.asked += moves
         for transfer in transfers:
-            controller.lead_remotely(transfer)
+            history.transfers[transfer] = controller.now()
+            self.hand_over(transfer)
         controller.event(f"replicas are scattered: {len(moves)} move, {len(transfers)} leaderships are handed over")
         controller.wake()
         return len(moves), len(transfers)
@@ -93,30 +88,17 @@ class ShardMoves:
             task.add_done_callback(lambda _: self._transfers.pop(transfer.shard, None))
 
     async def _carry_out(self, transfer: Transfer) -> None:
+        controller, (shard, source, target) = self._controller, transfer
+        forced = source not in controller.view().ready or source in controller.health.problems.get(shard, ())
         try:
-            if transfer.target == self._node:
-                await leader_change.take_over(self._store, self._clock, transfer.shard)
-            elif transfer.source == self._node:
-                await leader_change.hand_off(self._store, self._clock, transfer.shard, transfer.target)
-            else:
-                await self._leaders.hand_over(transfer.source, transfer.shard, transfer.target)
+            await self._leaders.hand_over(source, shard, target, forced=forced)
         except DatabaseError as error:
-            log.debug("shard %d is not handed over now: %s", transfer.shard, error)
+            log.debug("shard %d is not handed over now: %s", shard, error)
         else:
-            self._controller.event(f"shard {transfer.shard}: node {transfer.target} is to lead")
-
-    def keep_up(self, sights: Mapping[ShardId, ShardSight]) -> None:
-        """Update the members, sizes and leaders that are known of remote shards."""
-        for participant in self._store.participants:
-            remote, sight = participant.remote, sights.get(participant.replica.id)
-            if remote is None or sight is None:
-                continue
-            remote.members, remote.size_bytes = sight.members, sight.size_bytes
-            if sight.here is not None and sight.here.led_term:  # it came to be led here unasked
-                self.hand_over(Transfer(remote.id, self._node, self._node))
+            controller.event(f"shard {shard}: node {target} is to lead")
 
     async def close(self) -> None:
-        """The leader term has ended."""
+        """The controller ends."""
         while self._asked:
             self._asked.popitem()[1].set_result(False)
         tasks = list(self._transfers.values())

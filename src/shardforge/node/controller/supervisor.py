@@ -1,6 +1,6 @@
-"""Keeps the cluster's controller running during one leader term, with what splits and merges shards.
+"""Keeps the cluster's controller running while this node leads the meta shard.
 
-A mistake of ours ends all of them together, and they begin again from what the nodes say then.
+A mistake of ours ends all its tasks together, and they begin again from what the nodes say then.
 Invariant: once `stop` has returned nothing of it works any more, though it failed in the moment that it was stopped.
 """
 
@@ -18,8 +18,6 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
-from shardforge.node.controller.merges import ShardMerger
-from shardforge.node.controller.splits import ShardSplitter
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.host import Host
@@ -39,7 +37,7 @@ class Founders(NamedTuple):
 
 
 class Supervisor:
-    """Runs the controller during one leader term."""
+    """Runs the controller while this node leads the meta shard."""
 
     def __init__(
         self,
@@ -54,7 +52,7 @@ class Supervisor:
         founders: Founders,
         give_way: Callable[[NodeId], None],
     ) -> None:
-        """`settings` bound what is moved; `give_way` lets another node lead."""
+        """`settings` bound what is moved; `give_way` hands over the meta shard."""
         self.controller: ClusterController | None = None
         """The controller, from the moment that it knows the members."""
         self._config = config
@@ -75,7 +73,7 @@ class Supervisor:
         self._task = asyncio.create_task(self._run(), name="controller")
 
     async def stop(self) -> None:
-        """End with the leader term."""
+        """End: this node does not lead the meta shard any more."""
         self._stopped = True
         if self._task is not None:
             self._task.cancel()
@@ -86,31 +84,19 @@ class Supervisor:
         while not self._stopped:
             try:
                 await self._govern()
-            except Exception:  # our own mistake: a leader term must not go on without a controller
+            except Exception:  # our own mistake: the cluster must not go on without a controller
                 log.exception("the cluster's controller ended, and begins again")
                 await self._clock.sleep(AGAIN_SECONDS)
 
     async def _govern(self) -> None:
-        replication = self._config.replication
         controller = ClusterController(
-            self._host,
-            self._peering.network,
-            self._peering,
-            self._store,
-            self._clock,
-            self._leaders,
-            replication.factor,
-            self._settings,
-            replication.down_after_sec,
-            self._give_way,
+            self._config, self._peering, self._store, self._clock, self._leaders, self._settings, self._give_way
         )
         try:
             await self._begin(controller)
-            controller.splitting = splitting = self._splitting(controller)
-            controller.merging = self._merging(controller)
             async with asyncio.TaskGroup() as group:
-                group.create_task(controller.run())
-                group.create_task(splitting.run())
+                for part in (controller, controller.map, controller.splitting, controller.merging):
+                    group.create_task(part.run())
         finally:
             if self._stopped and self._task is not None:
                 self._task.uncancel()  # from Python 3.13 on, a group that fails meanwhile cancels what follows
@@ -126,19 +112,3 @@ class Supervisor:
             except DatabaseError as error:
                 log.warning("the cluster is not looked after yet: %s", error)
                 await self._clock.sleep(ROUND_SECONDS)
-
-    def _splitting(self, controller: ClusterController) -> ShardSplitter:
-        sharding = self._config.sharding
-        return ShardSplitter(
-            self._host,
-            self._store,
-            self._clock,
-            self._leaders,
-            sharding.max_shard_size,
-            sharding.max_shard_load,
-            controller.event,
-            controller.rest,
-        )
-
-    def _merging(self, controller: ClusterController) -> ShardMerger:
-        return ShardMerger(self._store, self._clock, self._config.sharding, controller.event, controller.rest)

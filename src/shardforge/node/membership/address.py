@@ -1,6 +1,6 @@
 """Whether this node still belongs to its cluster, and where it is: one that left finds out, one that moved is found.
 
-The leading node asks every member how it is, all the time. A node that starts, or is asked no more, announces itself to
+The controller asks every member how it is, all the time. A node that starts, or is asked no more, announces itself to
 the others. They learn by that where to reach it, should it have another address now, and tell it what the members' rows
 say of it, so that neither a partition nor an election is mistaken for the end.
 Invariant: nothing but the row of a node that has left ends a node.
@@ -20,21 +20,21 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
-from shardforge.node.reports import pack, unpack
 from shardforge.ports import Clock, Network
+from shardforge.shard.calls import pack, unpack
 
 ANNOUNCE = "announce"
 """Says where a member is, and asks what its state is: "" when there was never such a member."""
 LOOK_SECONDS = 1.0
 UNASKED_SECONDS = 3.0
-"""A node that was not asked for so long asks: longer than a change of who serves."""
+"""A node that was not asked for so long asks: longer than a change of the controller."""
 ANSWER_SECONDS = 2.0
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class Announcement(msgspec.Struct, frozen=True, array_like=True):
-    """A member, and where the others reach it. It is passed on once, by who takes another node for the serving one."""
+    """A member, and where the others reach it. It is passed on once, by who takes another node for the controller."""
 
     node: NodeId
     address: str

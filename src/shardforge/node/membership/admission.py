@@ -1,6 +1,6 @@
-"""The cluster's side of joining: whoever is asked to admit a node has the leading node do so.
+"""The cluster's side of joining: whoever is asked to admit a node has the controller do so.
 
-Invariant: only the leading node admits, by a row that a majority has; a repeated request gets the same id.
+Invariant: only the controller admits, by a row that a majority has; a repeated request gets the same id.
 Invariant: a cluster that has a password, or requires TLS, admits only nodes with its key or a certificate.
 """
 
@@ -16,19 +16,18 @@ from msgspec.structs import replace
 from shardforge.config import SecurityConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.node.agent import NodeAgent
-from shardforge.node.calls import NOTHING, Method
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.keyring import Keyring
 from shardforge.node.membership.join import JOIN, Admission, JoinRequest
-from shardforge.node.reports import pack, unpack
 from shardforge.ports import Clock
 from shardforge.server.peer.network import KEY_HINT
 from shardforge.server.peer.opening import Standing
+from shardforge.shard.calls import NOTHING, Method, pack, unpack
 from shardforge.sql.session.instance import Instance
 from shardforge.storage.layout import NodeIdentity
 
 IS_OPEN: Final = Method("join.open", NOTHING, bool)
-"""Asks the leading node whether any machine may join."""
+"""Asks the controller whether any machine may join."""
 ASK_AGAIN_SECONDS: Final = 1.0
 
 log = logging.getLogger("shardforge.cluster")
@@ -56,14 +55,14 @@ class AdmissionService:
         peering.calls.serve(IS_OPEN, self._is_open)
 
     async def admit(self, request: JoinRequest) -> Admission:
-        """Have the leading node admit a node. Raises DatabaseError."""
+        """Have the controller admit a node. Raises DatabaseError."""
         return await self._peering.calls.to_serving(JOIN, request)
 
     async def on_stranger(self, standing: Standing, body: bytes) -> bytes:
         """Answer a node that asks this one to let it join."""
         request = replace(unpack(body, JoinRequest), proven=standing is Standing.PROVEN)
         if not request.proven and self._security.tls_required and self._security.require_cluster_key:
-            raise _key_needed(request)  # the leading node's own configuration may not require TLS yet
+            raise _key_needed(request)  # the controller's own configuration may not require TLS yet
         admission = await self.admit(request)
         if request.proven and not self._security.tls_ca:  # it has the secret, which must not travel in the clear
             admission = replace(admission, key=replace(admission.key, secret=""))
@@ -80,7 +79,7 @@ class AdmissionService:
                         why if self._security.require_cluster_key else "security.require_cluster_key is false",
                     )
                 return
-            except DatabaseError:  # no node leads yet
+            except DatabaseError:  # there is no controller yet
                 await clock.sleep(ASK_AGAIN_SECONDS)
 
     async def _is_open(self, _nothing: None) -> bool:
@@ -88,7 +87,7 @@ class AdmissionService:
         if security.tls_ca or not security.require_cluster_key:
             return not security.tls_ca
         if instance is None:
-            raise _not_leading()
+            raise _not_controlling()
         return not security.tls_required and not instance.catalog.has_passwords
 
     async def _admit(self, request: JoinRequest) -> Admission:
@@ -99,7 +98,7 @@ class AdmissionService:
             raise ConsensusError("the node's version knows no cluster keys", "55000", hint="Install a newer version.")
         controller = self._controller()
         if controller is None:
-            raise _not_leading()
+            raise _not_controlling()
         await self._keyring.held()  # a newcomer without the key would lose its connections once the key is required
         member = await controller.admit(
             request.token,
@@ -120,7 +119,7 @@ def _key_needed(request: JoinRequest) -> NetworkError:
     return NetworkError("a node needs the cluster key to join this cluster", "28000", hint=KEY_HINT)
 
 
-def _not_leading() -> ConsensusError:
+def _not_controlling() -> ConsensusError:
     return ConsensusError("this node begins to lead at this moment", hint="Try again.")
 
 

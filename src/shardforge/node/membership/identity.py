@@ -14,7 +14,6 @@ from pathlib import Path
 
 from shardforge.adapters import logs
 from shardforge.cluster.key import ClusterKey
-from shardforge.cluster.processes import number_of
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import NodeId
@@ -25,6 +24,7 @@ from shardforge.server.peer.network import PeerNetwork
 from shardforge.storage.damage import DamageError
 from shardforge.storage.layout import DataDirectory, NodeIdentity
 from shardforge.storage.lost_identity import make_identity_anew
+from shardforge.storage.process_folders import number_of
 
 log = logging.getLogger("shardforge.node")
 
@@ -108,7 +108,7 @@ class LocalIdentity:
                     observer=cluster.observer,
                     locality=cluster.locality,
                     machine=machine,
-                    process=1 if machine is None else number_of(folder.name),
+                    process=1 if machine is None else number_of(folder),
                 )
             except NetworkError as error:
                 # During an upgrade the machine's first process gets its key only after it has started.

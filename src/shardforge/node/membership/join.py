@@ -1,7 +1,7 @@
 """How a new node becomes a member: it asks any node of the cluster, and is given an id and the others' addresses.
 
 The request carries a token that the newcomer made once and keeps until it has an answer, so asking again (of another
-node, after a time-out) gives the same id. Whoever is asked and does not serve passes the request on.
+node, after a time-out) gives the same id. Whoever is asked and is not the controller passes the request on.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from shardforge import __version__
 from shardforge.cluster.key import ClusterKey
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
-from shardforge.node.calls import Method
-from shardforge.node.reports import AddressBook, pack, unpack
+from shardforge.node.reports import AddressBook
 from shardforge.server.peer.network import PeerNetwork
+from shardforge.shard.calls import Method, pack, unpack
 
 JOIN_SECONDS = 60.0
 PAUSE_SECONDS = 0.5

@@ -11,33 +11,19 @@ from shardforge.cluster.members import (
     encode_member,
     member_key,
 )
-from shardforge.keys import prefix_end
-from shardforge.txn.coordinator import Coordinator, Isolation, LockStrength, Transaction, WaitPolicy
-from shardforge.txn.internal import transact
+from shardforge.txn.shards.controller_term import ControllerTerm
 
 
 class MemberRows:
     """Where the members of a cluster are kept."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+    def __init__(self, term: ControllerTerm) -> None:
+        self._term = term
 
     async def load(self) -> list[Member]:
         """All members, those that have left included."""
-        transaction = self._coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
-        try:
-            found = transaction.scan(MEMBERS_START, prefix_end(MEMBERS_START))
-            return [decode_member(value) async for rows in found for _, value in rows]
-        finally:
-            await transaction.rollback()
+        return [decode_member(value) for value in await self._term.read(MEMBERS_START)]
 
     async def put(self, members: Sequence[Member]) -> None:
         """Write members, all or none. Raises TransactionError."""
-
-        async def write(transaction: Transaction) -> None:
-            keys = [member_key(member.id) for member in members]
-            await transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK)
-            for key, member in zip(keys, members, strict=True):
-                transaction.put(key, encode_member(member))
-
-        await transact(self._coordinator, write)
+        await self._term.write({member_key(member.id): encode_member(member) for member in members})

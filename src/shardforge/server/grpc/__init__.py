@@ -1,7 +1,6 @@
 """This package serves the public gRPC API.
 
-The listener hands connections to `gateway`, which loads gRPC when the first one comes. `service` answers the calls, and
-passes those that need the catalog on to the leading node.
+The listener hands connections to `gateway`, which loads gRPC when the first one comes. `service` answers the calls.
 
 Invariant: each call that runs statements has a session of its own, which is gone when the call has been answered.
 """

@@ -28,14 +28,11 @@ REMEMBERED_MAX = 1000
 
 
 class Client(NamedTuple):
-    """The other end of a connection. `node`: another node, which passes on what its own clients call."""
+    """The other end of a connection."""
 
     host: str
     port: int
     tls: bool
-    judged_host: str
-    """The address by which it is decided whether a password is needed."""
-    node: bool = False
 
 
 class Credentials(NamedTuple):
@@ -90,7 +87,7 @@ class Passwords:
         self, security: SecurityConfig, client: Client, given: Credentials, role: Role | None, wall_us: int
     ) -> None:
         """Raises NetworkError 28P01 unless the password is right at `wall_us`, where one is needed."""
-        if not needs_password(security, client.judged_host):
+        if not needs_password(security, client.host):
             return
         verifier = usable_verifier(role, wall_us)
         password = given.password or ""

@@ -30,7 +30,7 @@ Call = Callable[[LocalCluster, bytes], Awaitable[bytes]]
 
 
 class BackupCalls:
-    """Answers them on the leading node."""
+    """Answers the calls about backups, at whichever node is asked."""
 
     def __init__(self) -> None:
         self._cluster: LocalCluster | None = None

@@ -25,17 +25,13 @@ class Call:
         """Done when nothing is left of the work."""
         sessions.clients[session] = self
 
-    def interrupt(self, reason: DatabaseError, *, everywhere: bool = True) -> None:
-        """Cancel the work, wherever it is done; it fails with `reason`. Nothing happens once it is settled."""
-        del everywhere
+    def interrupt(self, reason: DatabaseError) -> None:
+        """Cancel the work; it fails with `reason`. Nothing happens once it is settled."""
         if self.reason is None and not self._settled:
             self.reason = reason
             self._task.cancel()
 
     terminate = interrupt
-
-    def shut_down(self, reason: DatabaseError) -> None:
-        """The work ends by itself."""
 
     def settle(self) -> None:
         """The work has an outcome, which nothing changes any more."""

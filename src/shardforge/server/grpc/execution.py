@@ -188,17 +188,21 @@ async def _in_session(
     for name in settings.keys() & NO_SETTINGS:
         raise QueryError(f'unrecognized configuration parameter "{name}"', "42704")
 
-    def begin() -> Session:
+    async def begin() -> Session:
         user, host = caller.credentials.user, caller.client.host
         if instance not in sessions.instances:
             raise TransactionError("another node leads the cluster now", "57P01")
-        return sessions.begin(instance, caller.role, user, database or user, host, dict(settings))
+        session = sessions.begin(instance, caller.role, user, database or user, host, dict(settings))
+        await sessions.admit(session, caller.role)
+        return session
 
     return await asyncio.create_task(_worked(sessions, begin, work))
 
 
-async def _worked(sessions: Sessions, begin: Callable[[], Session], work: Callable[[_Run], Awaitable[T]]) -> T:
-    session = begin()
+async def _worked(
+    sessions: Sessions, begin: Callable[[], Awaitable[Session]], work: Callable[[_Run], Awaitable[T]]
+) -> T:
+    session = await begin()
     call = Call(sessions, session)
     run = _Run(sessions, session, call)
     try:

@@ -1,8 +1,7 @@
-"""gRPC's connections, in and out: joined byte for byte to a gRPC server of this process on a Unix socket.
+"""gRPC's connections are joined byte for byte to a gRPC server of this process on a Unix socket.
 
 grpcio cannot adopt a connection, so each one is joined (`Pipe`) to another, over a socket in a private folder. That one
 is bound to a name of its own, which the server sees as its peer: that is how it knows whose call it answers.
-Calls that another node has to answer leave the same way round: a gRPC channel to a socket here, joined to that node.
 
 The server starts with the first connection, and only then is gRPC loaded: 12 MB that most nodes do without.
 """
@@ -24,10 +23,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking
 from shardforge.server.grpc.access import Client
-from shardforge.server.peer.network import PeerNetwork
-from shardforge.server.peer.opening import trusted
-from shardforge.server.peer.origin import GRPC, Origin, pack_origin
-from shardforge.server.peer.pipe import End, Pipe
+from shardforge.server.grpc.pipe import End, Pipe
 from shardforge.server.sessions import Sessions
 
 if TYPE_CHECKING:
@@ -101,9 +97,8 @@ async def _nothing() -> None:
 class Gateway:
     """One node's entry point for gRPC."""
 
-    def __init__(self, sessions: Sessions, peers: PeerNetwork, blocking: Blocking, cluster: Cluster) -> None:
+    def __init__(self, sessions: Sessions, blocking: Blocking, cluster: Cluster) -> None:
         self.sessions = sessions
-        self._peers = peers
         self.blocking = blocking
         self.cluster = cluster
         self._service: Service | None = None
@@ -114,26 +109,16 @@ class Gateway:
         self._made = 0
         self._pipes: set[Pipe] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._relays: dict[NodeId, asyncio.Server] = {}
         self._stopping = False
 
     # ---- coming in -------------------------------------------------------------------------------
-
-    def accept(self, tls: bool) -> asyncio.Protocol:
-        """The protocol for a client's connection; its first bytes are HTTP/2's preface."""
-        return self._arriving(lambda _, host, port: Client(host, port, tls, host))
-
-    def accept_node(self) -> asyncio.Protocol:
-        """The protocol for a connection on which another node passes on calls."""
-        return self._arriving(
-            lambda link, host, port: Client(host, port, True, "" if trusted(link) else host, node=True)
-        )
 
     def client(self, peer: str) -> Client | None:
         """The client behind the peer that gRPC names; None: it is gone."""
         return self._clients.get(peer.rpartition("/")[2])
 
-    def _arriving(self, client: Callable[[asyncio.BaseTransport, str, int], Client]) -> asyncio.Protocol:
+    def accept(self, tls: bool) -> asyncio.Protocol:
+        """The protocol for a client's connection; its first bytes are HTTP/2's preface."""
         pipe = Pipe()
 
         def begin(transport: asyncio.BaseTransport) -> None:
@@ -141,7 +126,7 @@ class Gateway:
             if self._stopping or address is None:  # stopped meanwhile, or gone already
                 self._spawn(_nothing(), pipe)
             else:
-                self._spawn(self._join(pipe, client(transport, *address[:2])), pipe)
+                self._spawn(self._join(pipe, Client(address[0], address[1], tls)), pipe)
 
         pipe.near = _Arriving(pipe, begin)
         pipe.near.other, pipe.far.other = pipe.far, pipe.near
@@ -196,30 +181,6 @@ class Gateway:
         self._tasks.add(task)
         task.add_done_callback(ended)
 
-    # ---- going out -------------------------------------------------------------------------------
-
-    async def socket_to(self, node: NodeId) -> str:
-        """The path of a socket whose connections are joined to the gRPC server of another node."""
-        assert self._folder is not None, "asked by the server, which has been started"
-        path = str(self._folder / f"n{node}")
-        if node not in self._relays:
-            self._relays[node] = await asyncio.get_running_loop().create_unix_server(lambda: self._leaving(node), path)
-        return path
-
-    def _leaving(self, node: NodeId) -> asyncio.Protocol:
-        pipe = Pipe()
-        self._spawn(self._leave(pipe, node), pipe)
-        return pipe.near
-
-    async def _leave(self, pipe: Pipe, node: NodeId) -> None:
-        try:
-            preamble = pack_origin(Origin("", 0, True, GRPC))
-            await self._peers.open_splice(node, preamble, lambda: pipe.far)
-        except DatabaseError as error:
-            log.info("node %d cannot be reached for a gRPC call: %s", node, error.message)
-            return
-        await pipe.wait_closed()
-
     # ---- starting, stopping ----------------------------------------------------------------------
 
     async def _started(self) -> str:
@@ -245,8 +206,6 @@ class Gateway:
             await asyncio.gather(self._starting, return_exceptions=True)
         if self._service is not None:
             await self._service.stop(seconds)
-        for relay in self._relays.values():
-            relay.close()
         for pipe in list(self._pipes):
             pipe.abort()
         tasks = list(self._tasks)
@@ -260,7 +219,7 @@ class Gateway:
 
 def _load_service() -> type[Service]:
     """Load gRPC, which takes a while, and remove what killed nodes have left: on a thread."""
-    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # or it writes to stderr whenever another node stops
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # or it writes to stderr whenever a client is lost
     for path in Path(tempfile.gettempdir()).glob(f"{FOLDER}*/{SOCKET}"):
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
             try:

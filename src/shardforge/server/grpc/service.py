@@ -1,7 +1,4 @@
-"""The gRPC server: answers DatabaseService, health and reflection on the gateway's socket.
-
-What needs the catalog is answered by the leading node; any other passes the call on (`passing`).
-"""
+"""The gRPC server: answers DatabaseService, health and reflection on the gateway's socket."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ from grpc_health.v1 import health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from shardforge.cluster.status import without_row_keys
-from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError
+from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
 from shardforge.server.authentication import needs_password
 from shardforge.server.follower import READ_ONLY, follower_of
@@ -31,14 +28,6 @@ from shardforge.server.grpc.execution import (
     execute_transaction,
 )
 from shardforge.server.grpc.health import Health
-from shardforge.server.grpc.passing import (
-    MESSAGE_BYTES_MAX,
-    NOT_RUN,
-    SERVICE,
-    Passed,
-    Passing,
-    origin_in,
-)
 from shardforge.server.grpc.requests import answer, check_superuser, read, read_large
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import DETAILS, SQLSTATE, code_of, cut, details_of
@@ -48,8 +37,10 @@ if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 Work = Callable[["Instance", Caller, bytes], Awaitable[bytes]]
-"""Answers a request, given as bytes as it came, on the leading node."""
+"""Answers a request, given as bytes as it came."""
 
+SERVICE = "shardforge.v1.DatabaseService"
+MESSAGE_BYTES_MAX = 80 * 1024 * 1024
 REQUEST_BYTES_MAX = 16 * 1024 * 1024
 STREAMS_MAX = 100
 HANDSHAKE_MS = 60_000
@@ -74,10 +65,6 @@ _STATUS_CODES = {code.value[0]: code for code in grpc.StatusCode}
 log = logging.getLogger("shardforge.grpc")
 
 
-class _NotServing(ConsensusError):  # noqa: N818  # as what it extends
-    """A node asked this one to run a call, but this one does not serve."""
-
-
 class Service:
     """One node's gRPC server."""
 
@@ -85,9 +72,8 @@ class Service:
         self._gateway = gateway
         self._sessions = gateway.sessions
         self._cluster = gateway.cluster
-        self._passing = Passing(gateway.socket_to)
         self._passwords = Passwords(gateway.blocking)
-        self._health = Health({"", SERVICE}, self._takes_statements)
+        self._health = Health({"", SERVICE}, lambda: self._sessions.serves)
         self._grpc = grpc.aio.server(options=OPTIONS)
 
     async def start(self, path: str) -> None:
@@ -110,14 +96,11 @@ class Service:
         await self._grpc.start()
 
     def _handler(self, work: Callable[[bytes, Context], Awaitable[bytes]]) -> grpc.RpcMethodHandler:
-        """Bytes in, bytes out: nothing of a request is read before it is known whose it is, and who answers it."""
+        """Bytes in, bytes out: nothing of a request is read before it is known whose it is."""
 
         async def call(request: bytes, context: Context) -> bytes:
             try:
                 return await work(request, context)
-            except Passed as passed:
-                await context.abort(passed.code, passed.details, tuple(passed.trailing))
-                raise AssertionError("abort raises") from None
             except StatementFailed as failed:
                 await _refuse(context, failed.error, failed.number)
             except DatabaseError as error:
@@ -132,13 +115,6 @@ class Service:
         """Take no more calls; cancel what still runs after a while."""
         self._health.stop()
         await self._grpc.stop(seconds)
-        await self._passing.close()
-
-    def _takes_statements(self) -> bool:
-        instance = self._sessions.instance
-        if instance is not None:
-            return not instance.standby
-        return self._sessions.other_leading_node() is not None
 
     # ---- the calls -------------------------------------------------------------------------------
 
@@ -155,11 +131,11 @@ class Service:
         client = self._client(context)
         try:
             given = credentials_in(tuple(context.invocation_metadata()))
-            if given.user == DEFAULT_USER and not needs_password(self._sessions.config.security, client.judged_host):
+            if given.user == DEFAULT_USER and not needs_password(self._sessions.config.security, client.host):
                 return _status_answer(await self._cluster.status())
             if given.password is not None:
                 return await self._served("GetClusterStatus", self._superusers_status, request, context)
-        except (DatabaseError, Passed) as error:
+        except DatabaseError as error:
             log.debug("a caller gets the status without keys: %s", error)
         return _status_answer(without_row_keys(await self._cluster.status()))
 
@@ -194,33 +170,22 @@ class Service:
 
     def _client(self, context: Context) -> Client:
         """The client that calls. Raises NetworkError."""
-        link = self._gateway.client(context.peer())
-        if link is None:
+        client = self._gateway.client(context.peer())
+        if client is None:
             raise NetworkError("the connection is being closed", "08006")
-        client = origin_in(tuple(context.invocation_metadata()), link) if link.node else link
         check_tls(self._sessions.config.security, client)
         return client
 
     async def _served(self, method: str, work: Work, request: bytes, context: Context) -> bytes:
-        """The result of `work` on the leading node. Raises what it raises, DatabaseError and Passed."""
-        sessions, client = self._sessions, self._client(context)
-        follower = await self._follower(method, request, client, context)
-        if follower is not None:
-            return await work(follower, await self._let_in(follower, client, context), request)
-        if not client.node:
-            passed = await sessions.on_leading_node(
-                lambda node: self._passing.call(node, method, request, context, client)
-            )
-            if passed is not None:
-                return passed
-        instance = sessions.instance
-        if instance is None or (client.node and instance.standby):
-            raise _NotServing("this node does not serve at present")
+        """The result of `work` for a caller who is let in. Raises what it raises, and DatabaseError."""
+        client = self._client(context)
+        instance = await self._follower(method, request, context) or await self._sessions.serving()
         return await work(instance, await self._let_in(instance, client, context), request)
 
-    async def _follower(self, method: str, request: bytes, client: Client, context: Context) -> Instance | None:
-        """The instance that answers the call here while another node serves, if it may and can."""
-        if client.node or self._sessions.serves or method not in _STATEMENTS:
+    async def _follower(self, method: str, request: bytes, context: Context) -> Instance | None:
+        """The instance that answers the call by follower reads, if it may and can."""
+        following = self._sessions.following
+        if following is None or not following.follows or method not in _STATEMENTS:
             return None
         message: Any = await read_large(_STATEMENTS[method], request)
         given = dict(message.settings)
@@ -257,7 +222,5 @@ async def _refuse(context: Context, error: DatabaseError, statement: int = 0) ->
         (SQLSTATE, error.sqlstate),
         (DETAILS, details_of(error, statement)),
     ]
-    if isinstance(error, _NotServing):
-        trailing.append((NOT_RUN, "1"))
     await context.abort(_STATUS_CODES[code_of(error.sqlstate)], cut(error.message), tuple(trailing))
     raise AssertionError("abort raises")

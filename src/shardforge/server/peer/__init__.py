@@ -1,4 +1,4 @@
-"""This package connects nodes over TCP: it carries frames, calls, and the forwarded connections of clients.
+"""This package connects nodes over TCP: it carries frames and calls.
 
 `network` implements `ports.Network`, which is all that the rest of a node sees. `opening` makes the handshake;
 `outgoing` and `incoming` are the two sides of a connection.

@@ -33,9 +33,9 @@ REFUSED = b"R"
 """After the magic: the byte of whoever dials (`TLS` or `CLEAR`), answered with the same byte, or `REFUSED`."""
 OPENING_BYTES = len(MAGIC) + 1
 
-LOWEST_VERSION = 1
-HIGHEST_VERSION = 2
-"""From version 2 on, a log may hold sorted files, and large values in fragments."""
+LOWEST_VERSION = 3
+HIGHEST_VERSION = 3
+"""Up to version 2, one node held the locks and commits of all. Such nodes cannot work together with these."""
 
 HELLO_BYTES_MAX = 64 * 1024
 """More than this is not read from a node that has not said who it is."""
@@ -45,16 +45,14 @@ HELLO_BYTES_MAX = 64 * 1024
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The identity of the node that speaks. A node that does not belong to a cluster yet has no `cluster_id`.
-
-    `splice` is set when this connection is to become a pipe of raw bytes: what the other side must know about it.
-    """
+    """The identity of the node that speaks. A node that does not belong to a cluster yet has no `cluster_id`."""
 
     cluster_id: str
     node: int
     lowest: int = LOWEST_VERSION
     highest: int = HIGHEST_VERSION
-    splice: bytes | None = None
+    unused: bytes | None = None
+    """This keeps the layout of earlier versions, whose nodes can so be told why they are refused."""
     nonce: bytes = b""
     """A dialler that holds a cluster key sends random bytes, and so asks for a challenge."""
     proof: bytes = b""
@@ -76,9 +74,8 @@ def check_versions(mine: Hello, theirs: Hello) -> None:
     if max(mine.lowest, theirs.lowest) > min(mine.highest, theirs.highest):
         raise NetworkError(
             f"node {theirs.node} speaks versions {theirs.lowest} to {theirs.highest} of the protocol between nodes, "
-            f"node {mine.node} speaks {mine.lowest} to {mine.highest}",
+            f"node {mine.node} speaks {mine.lowest} to {mine.highest}: stop all nodes, and start all with one release",
             "08P01",
-            hint="Upgrade one minor version at a time.",
         )
 
 

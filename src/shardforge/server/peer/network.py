@@ -1,4 +1,4 @@
-"""`ports.Network` over TCP, and pipes of raw bytes to other nodes.
+"""`ports.Network` over TCP.
 
 Each node dials each other it has something to say to, so between two nodes there are up to two connections, and what
 arrives from a node comes on the one it dialled. A node says in its first frame who it is; whoever belongs to another
@@ -28,9 +28,6 @@ from shardforge.server.peer.incoming import Handlers, Incoming, StrangerHandler
 from shardforge.server.peer.opening import Handshake, Standing, answer, authenticated, dial, tune
 from shardforge.server.peer.outgoing import QUEUE_BYTES_MAX, Peer
 
-SpliceHandler = Callable[[NodeId, bytes, asyncio.Transport], Callable[[], asyncio.Protocol]]
-"""Given the dialling node, its preamble and the connection: who makes the protocol for it. Raises to refuse."""
-
 KEY_HINT = (
     "`shardforge cluster key --data-dir DIR` prints the key on the machine of a member."
     " Put it into a file, and name that with --cluster-key-file."
@@ -38,7 +35,7 @@ KEY_HINT = (
 
 log = logging.getLogger("shardforge.peer")
 
-__all__ = ["KEY_HINT", "PeerNetwork", "SpliceHandler", "authenticated", "tune"]
+__all__ = ["KEY_HINT", "PeerNetwork", "authenticated", "tune"]
 
 
 class PeerNetwork:
@@ -62,7 +59,6 @@ class PeerNetwork:
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
         self._peers: dict[NodeId, Peer] = {}
-        self._older: set[NodeId] = set()
         self._unknown_dropped = 0
         self._gone_sent = 0
         self._gone_reconnects = 0
@@ -71,7 +67,6 @@ class PeerNetwork:
         self._handlers = Handlers()
         self._take: Callable[[NodeId, bytes], None] | None = None
         self._lose: Callable[[NodeId], None] = lambda node: None
-        self._splice: SpliceHandler | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
 
@@ -133,10 +128,6 @@ class PeerNetwork:
         """Set the handler of the frames that arrive."""
         self._take = handler
 
-    def has_older_nodes(self) -> bool:
-        """Whether a node spoke an older version of the protocol when it was last reached."""
-        return any(node in self._peers for node in self._older)
-
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Set the handler that is told when the connection from a node has broken."""
         self._lose = handler
@@ -190,20 +181,6 @@ class PeerNetwork:
         finally:
             peer.close()
 
-    # ---- pipes -----------------------------------------------------------------------------------
-
-    async def open_splice(
-        self, node: NodeId, preamble: bytes, make: Callable[[], asyncio.Protocol]
-    ) -> asyncio.Transport:
-        """A new connection to `node` as a pipe, with the protocol of `make` on it. Raises DatabaseError."""
-        peer = self._peer(node)
-        handshake = await self._dial(node, peer.address, splice=preamble)
-        return handshake.hand_over(make)
-
-    def on_splice(self, handler: SpliceHandler) -> None:
-        """Set the handler of the pipes that other nodes open."""
-        self._splice = handler
-
     # ---- metrics ---------------------------------------------------------------------------------
 
     @property
@@ -244,14 +221,8 @@ class PeerNetwork:
 
     # ---- dialling --------------------------------------------------------------------------------
 
-    def _peer(self, node: NodeId) -> Peer:
-        peer = self._peers.get(node)
-        if peer is None:
-            raise _unknown(node)
-        return peer
-
-    async def _dial(self, node: NodeId, address: str, splice: bytes | None = None) -> Handshake:
-        hello = Hello(self.cluster_id, self.node, splice=splice)
+    async def _dial(self, node: NodeId, address: str) -> Handshake:
+        hello = Hello(self.cluster_id, self.node)
         handshake, theirs, proven, _ = await dial(address, node, hello, self._dialling, self._key.secret)
         if theirs.node != node or theirs.cluster_id != self.cluster_id:
             handshake.transport.abort()
@@ -263,10 +234,6 @@ class PeerNetwork:
         if self._key.required and not proven:
             handshake.transport.abort()
             raise NetworkError(f"the node at {address} does not prove the cluster key", "28000")
-        if theirs.highest < codec.HIGHEST_VERSION:
-            self._older.add(node)
-        else:
-            self._older.discard(node)
         return handshake
 
     # ---- accepting -------------------------------------------------------------------------------
@@ -280,7 +247,7 @@ class PeerNetwork:
 
         def judge(hello: Hello, standing: Standing) -> Hello:
             self._judge(hello, standing)
-            making.append(self._maker(hello, standing, handshake.transport))
+            making.append(lambda: self._link(NodeId(hello.node), standing, stranger=not hello.cluster_id))
             return Hello(self.cluster_id, self.node)
 
         try:
@@ -290,7 +257,7 @@ class PeerNetwork:
             address = handshake.transport.get_extra_info("peername")
             log.warning("a connection from %s was refused: %s", address, error.message)
             return
-        if theirs.cluster_id and theirs.splice is None and theirs.node in self._peers:
+        if theirs.cluster_id and theirs.node in self._peers:
             self._peers[NodeId(theirs.node)].hurry()
 
     def _judge(self, hello: Hello, standing: Standing) -> None:
@@ -299,7 +266,7 @@ class PeerNetwork:
             raise NetworkError(f"node {self.node} is stopping", "57P01")
         if not self.cluster_id and hello.cluster_id:
             raise NetworkError("the node there is about to join", "57P03")
-        if hello.cluster_id != self.cluster_id and (hello.cluster_id or hello.splice is not None):
+        if hello.cluster_id != self.cluster_id and hello.cluster_id:
             raise NetworkError(
                 f'node {hello.node} belongs to cluster "{hello.cluster_id}", node {self.node} to cluster '
                 f'"{self.cluster_id}"',
@@ -318,14 +285,6 @@ class PeerNetwork:
                 "28000",
                 hint=KEY_HINT,
             )
-
-    def _maker(self, hello: Hello, standing: Standing, transport: asyncio.Transport) -> Callable[[], asyncio.Protocol]:
-        node = NodeId(hello.node)
-        if hello.splice is None:
-            return lambda: self._link(node, standing, stranger=not hello.cluster_id)
-        if self._splice is None:
-            raise NetworkError(f"node {self.node} takes no connections of clients", "57P03")
-        return self._splice(node, hello.splice, transport)
 
     def _link(self, node: NodeId, standing: Standing, stranger: bool) -> Incoming:
         link = Incoming(node, self._handlers, self.take_frame, self._link_lost, standing, stranger=stranger)

@@ -14,21 +14,15 @@ from collections.abc import Sequence
 from typing import cast
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
-from shardforge.ids import NodeId
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.server.begun import PARK
-from shardforge.server.peer.origin import Origin
 from shardforge.server.pgwire import backend, frontend
-from shardforge.server.pgwire.conversation import TERMINATE, Conversation
+from shardforge.server.pgwire.conversation import Conversation
 from shardforge.server.pgwire.flow import Flow
-from shardforge.server.pgwire.forwarding import Forwarded, Forwarding
 from shardforge.server.pgwire.greeting import Closed, Greeting
-from shardforge.server.pgwire.remote import RemoteConversation
 from shardforge.server.pgwire.startup import greet
-from shardforge.server.pgwire.succession import may_go_on, successor
-from shardforge.server.sessions import Sessions, TermEndedError
+from shardforge.server.sessions import Sessions, shutdown_error
 from shardforge.server.tls import ServerTls
-from shardforge.sql.remote.transaction import LeaderLostError, lost_transaction
 
 QUEUE_BYTES_MAX = 4 * 1024 * 1024
 STARTUP_SECONDS_MAX = 60
@@ -51,49 +45,31 @@ class Connection(asyncio.Protocol):
         *,
         offered_tls: ServerTls | None = None,
         tls: bool = False,
-        forwarding: Forwarding | None = None,
-        origin: Origin | None = None,
-        origin_node: NodeId | None = None,
-        judged_host: str = "",
     ) -> None:
-        """`registry` has the connection while it lasts. `tls`: the client's is up already.
-
-        `forwarding` leads to the leading node, where that may be another one. `origin` is set when another node,
-        `origin_node`, forwards the client, and trust in it is judged by `judged_host`.
-        """
+        """`registry` has the connection while it lasts. `tls`: the client's is up already."""
         self.sessions = sessions
         self.offered_tls = offered_tls
-        self.forwarding = forwarding
-        self.origin = origin
-        self.origin_node = origin_node
         self._registry = registry
-        self._judged_host = judged_host
         self.loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
         self.reader = frontend.MessageReader()
         self.conversation: Conversation | None = None
-        self.tls = tls or (origin is not None and origin.tls)
+        self.tls = tls
         self._messages: deque[frontend.Message] = deque()
         self._queued_bytes = 0
-        self._indexing = 0
-        """The number of messages that wait for a read index rather than for the flow."""
         self._joining = False
         """Whether a thread puts a large message together."""
         self._reading = True
         self.lost = False
         """Whether the client has gone."""
-        self.leader_lost = False
-        """Whether the other node is gone that held the client's session."""
         self._malformed: NetworkError | None = None
         self._flow = Flow(self._serve(), self.loop, self._flow_ended, self._flow_waits)
         self._deadline: asyncio.TimerHandle | None = None
         self.closed: asyncio.Future[None] = self.loop.create_future()
-        """Done when nothing of the client's present session is left here."""
+        """Done when nothing of the client's session is left."""
         self.cancel_reason: QueryError | TransactionError | None = None
         self.terminated: QueryError | TransactionError | None = None
         """Why the session is to end, whatever becomes of its statement."""
-        self.parting: QueryError | TransactionError = _by_command()
-        """Why it is to end when the client has nothing under way, if it is."""
 
     # ------------------------------------------------------------ transport's side
 
@@ -107,8 +83,6 @@ class Connection(asyncio.Protocol):
             self._registry.add(self)
             self._deadline = self.loop.call_later(STARTUP_SECONDS_MAX, self.abort)
             self._flow.start()
-            if self.origin is not None:
-                self.data_received(self.origin.packet)
 
     def data_received(self, data: bytes) -> None:
         """Cut into messages; run what can be run."""
@@ -138,7 +112,7 @@ class Connection(asyncio.Protocol):
 
     def _joined(self, body: asyncio.Future[bytes]) -> None:
         self._joining = False
-        if self.lost or not self.reader.has_large:  # somebody else goes on with the client
+        if self.lost:
             return
         messages: list[frontend.Message] = []
         try:
@@ -150,7 +124,7 @@ class Connection(asyncio.Protocol):
 
     def _take(self, messages: list[frontend.Message]) -> None:
         """Answer messages, or keep them for the flow."""
-        if self._flow.parked and not self._indexing:
+        if self._flow.parked:
             self._answer(messages)
             return
         self._queue(messages)
@@ -166,31 +140,8 @@ class Connection(asyncio.Protocol):
                 conversation.idle()
                 return
             messages = messages[answered:]
-            if conversation.wants_index:
-                self._queue(messages)
-                self._indexing = len(messages)
-                conversation.ask_index(self._indexed)
-                return
         self._queue(messages)
         self._flow.resume()
-
-    def _indexed(self) -> None:
-        """Answer the messages that have waited. The index may lack commits that later ones have to see."""
-        waited, self._indexing = self._indexing, 0
-        if not self._flow.parked or self.lost:
-            return
-        messages = list(self._messages)
-        self._messages.clear()
-        self._queued_bytes = 0
-        self._read_again()
-        self._answer(messages[:waited])
-        self._answer_soon(messages[waited:])
-
-    def _answer_soon(self, messages: list[frontend.Message]) -> None:
-        self._queue(messages)
-        if self._messages and self._flow.parked and not self._indexing:
-            self._indexing = len(self._messages)
-            self.loop.call_soon(self._indexed)  # then without an index
 
     def _read_on(self) -> None:
         if self._reading and not self._joining and not self.lost and self.transport is not None:
@@ -231,10 +182,8 @@ class Connection(asyncio.Protocol):
     # ------------------------------------------------------------ flow's side
 
     async def next_message(self) -> frontend.Message:
-        """The next message; writes what is queued before it waits. Raises Closed, or LeaderLostError."""
-        while not self._messages or self.leader_lost:
-            if self.leader_lost:
-                raise LeaderLostError
+        """The next message; writes what is queued before it waits. Raises Closed."""
+        while not self._messages:
             if self.reader.starting and self.reader.pending_bytes:
                 self._queue(self.reader.feed(b""))
                 if self._messages:
@@ -250,16 +199,6 @@ class Connection(asyncio.Protocol):
         self._queued_bytes -= len(message[1])
         self._read_again()
         return message
-
-    def lose_leader(self) -> None:
-        """Let the session go on at the next leader, once the message that is being answered is done."""
-        self.leader_lost = True
-        self._flow.resume()
-
-    def put_back(self, kind: int, body: bytes) -> None:
-        """Have a message be the next one again."""
-        self._messages.appendleft((kind, body))
-        self._queued_bytes += len(body)
 
     @property
     def coming(self) -> Sequence[frontend.Message]:
@@ -294,31 +233,6 @@ class Connection(asyncio.Protocol):
         if self.transport is not None and not self.transport.is_closing():
             self.transport.write(data)
 
-    def _hand_over(self, protocol: asyncio.Protocol) -> None:
-        """Let `protocol` go on with the client, with what it has sent since its start-up packet. Raises Closed."""
-        transport = self.transport
-        if self._malformed is not None:
-            raise self._malformed
-        if self.lost or transport is None or transport.is_closing():
-            raise Closed
-        self.transport = None
-        whole = [backend.message(bytes([kind]), body) for kind, body in self._messages]
-        rest = b"".join(whole) + self.reader.take_rest()
-        if not self._reading:
-            transport.resume_reading()
-        transport.set_protocol(protocol)
-        protocol.connection_made(transport)
-        if rest:
-            protocol.data_received(rest)
-
-    def join(self, pipe: Forwarded) -> None:
-        """Let the node at the far end of a pipe go on with the client. Raises Closed."""
-        try:
-            self._hand_over(pipe.near)
-        except BaseException:
-            pipe.abort()
-            raise
-
     async def start_tls(self) -> None:
         """Go on encrypted. Bytes sent in the clear after the request are refused (CVE-2021-23214)."""
         assert self.transport is not None, "asked for by a connected client"
@@ -338,14 +252,16 @@ class Connection(asyncio.Protocol):
         greeting: Greeting | None = None
         try:
             greeting = await greet(self)
-            while greeting is not None:
-                greeting = await self._talk(greeting)
+            if greeting is not None:
+                self.conversation = conversation = Conversation(self, greeting)
+                self.sessions.clients[greeting.session] = self
+                await conversation.run()
         except Closed:
             return
         except asyncio.CancelledError:
             if self.lost:
                 return
-            self._write_last(self.terminated or self.cancel_reason or self.parting)
+            self._write_last(self.terminated or self.cancel_reason or shutdown_error())
         except frontend.NotPostgresError as stranger:
             log.info("a connection was closed at its first bytes: %s", stranger.message)
         except DatabaseError as error:
@@ -354,69 +270,13 @@ class Connection(asyncio.Protocol):
             self.sessions.log.error(error, greeting)
             self._write_last(error)
 
-    async def _talk(self, greeting: Greeting) -> Greeting | None:
-        """Serve the client until it leaves, or until its leader leads no more: then its session at the next one."""
-        way = greeting.attachment
-        if way is None:
-            conversation = Conversation(self, greeting)
-        else:
-            conversation = RemoteConversation(self, greeting, way)
-        self.conversation = conversation
-        self.sessions.clients[greeting.session] = self
-        try:
-            await conversation.run()
-        except LeaderLostError:
-            if self.lost or self.terminated is not None:
-                raise
-        except (TermEndedError, asyncio.CancelledError):
-            if self.lost or not self.goes_on:
-                raise
-        else:
-            return None
-        saved = await conversation.leave()
-        self._forget_session()
-        # While the client wants nothing and has nothing to lose, nobody has to lead.
-        if saved.journal.empty and not saved.claim.restorable.has_claims:
-            kind, body = await self.next_message()
-            if kind == TERMINATE:
-                return None
-            self.put_back(kind, body)
-        return await successor(self.sessions, self.forwarding, greeting, saved)
-
-    @property
-    def goes_on(self) -> bool:
-        """Whether the session ends because this node leads no more, and the client can have another one."""
-        conversation = self.conversation
-        if not isinstance(self.terminated or self.parting, TermEndedError) or self.forwarding is None:
-            return False
-        return conversation is not None and may_go_on(conversation.session)
-
-    @property
-    def _runs_elsewhere(self) -> bool:
-        """Whether the client is connected to another node, which runs its statements and can ask the next leader."""
-        return self.origin is not None and self.origin.runs_statements
-
-    def _forget_session(self) -> None:
-        """Nothing of it is left here, and the client is still there."""
-        assert self.conversation is not None, "it has had one"
-        self.sessions.clients.pop(self.conversation.session, None)
-        self.conversation = self.cancel_reason = self.terminated = None
-        self.leader_lost = False
-        self.parting = _by_command()
-        self._flow.forget_cancel()
-        closed, self.closed = self.closed, self.loop.create_future()
-        closed.set_result(None)
-
     async def _close_session(self) -> None:
         if self.conversation is not None:
             await self.conversation.close()
 
     def _write_last(self, error: DatabaseError) -> None:
         """Tell why the connection ends, behind all answers."""
-        if isinstance(error, TermEndedError) and self._runs_elsewhere:
-            if self.conversation is not None:
-                self.conversation.output.flush()  # the gateway goes on with the next leader
-        elif self.conversation is not None:
+        if self.conversation is not None:
             self.conversation.output.end(error)
         else:
             self.write(backend.error_response(error, severity="FATAL"))
@@ -441,8 +301,8 @@ class Connection(asyncio.Protocol):
 
     # ------------------------------------------------------------ server's side
 
-    def interrupt(self, reason: QueryError, *, everywhere: bool = True) -> None:
-        """Cancel the statement that runs now, if one does; `everywhere`: also where another node runs it."""
+    def interrupt(self, reason: QueryError) -> None:
+        """Cancel the statement that runs now, if one does."""
         if self.conversation is None:
             return
         if self.conversation.running and not self._flow.parked:
@@ -451,8 +311,6 @@ class Connection(asyncio.Protocol):
             return
         if self.conversation.pauses:
             self.conversation.cancelled = reason
-        if everywhere:
-            self.conversation.cancel_at_other_node()
 
     def settle(self) -> None:
         """The statement that ran has ended: what was to cancel it came too late, and must not hit the next wait."""
@@ -463,8 +321,6 @@ class Connection(asyncio.Protocol):
     def terminate(self, reason: QueryError | TransactionError) -> None:
         """End the session, telling the client why; a statement is cancelled, or told its commit's outcome before."""
         self.cancel_reason = self.terminated = reason
-        if self.goes_on or (isinstance(reason, TermEndedError) and self._runs_elsewhere):
-            self.cancel_reason = lost_transaction()
         self._flow.cancel()
 
     def drop_listener(self, error: QueryError) -> None:
@@ -473,9 +329,8 @@ class Connection(asyncio.Protocol):
         if self.transport is not None:
             self.loop.call_later(LAST_WORD_SECONDS, self.transport.abort)
 
-    def shut_down(self, reason: QueryError | TransactionError | None = None) -> None:
+    def shut_down(self) -> None:
         """End the session when the client has nothing under way; at once when that is so."""
-        self.parting = reason or self.parting
         if self.conversation is None or (self._flow.parked and not self._messages and self.conversation.at_rest):
             self.cancel_reason = None
             self._flow.cancel()
@@ -501,30 +356,12 @@ class Connection(asyncio.Protocol):
     @property
     def address(self) -> tuple[str, int]:
         """Where the client is. Raises Closed when it has gone."""
-        if self.origin is not None:
-            return self.origin.host, self.origin.port
         peer = None if self.transport is None else self.transport.get_extra_info("peername")
         if not isinstance(peer, tuple):
             raise Closed
         return peer[0], peer[1]
 
     @property
-    def own_transport(self) -> asyncio.Transport | None:
-        """The transport, if the client is connected to this node: a gateway watches its clients' sockets itself."""
-        return self.transport if self.origin is None else None
-
-    @property
     def tls_binding(self) -> bytes:
         """The channel binding for the client's proof of a password; empty: there is none."""
-        if self.origin is not None:
-            return self.origin.binding
         return self.offered_tls.binding if self.tls and self.offered_tls is not None else b""
-
-    @property
-    def judged_host(self) -> str:
-        """The address by which it is decided whether the client needs a password. Raises Closed when it has gone."""
-        return self._judged_host or self.address[0]
-
-
-def _by_command() -> QueryError:
-    return QueryError("terminating connection due to administrator command", "57P01")

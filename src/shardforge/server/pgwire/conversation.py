@@ -17,27 +17,22 @@ from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.charsets import from_client
-from shardforge.server.pgwire.control import NAMES, ControlMessages
 from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, OutOfStepError, send_copy, take_copy
 from shardforge.server.pgwire.delivery import Delivery
 from shardforge.server.pgwire.extended import Extended
 from shardforge.server.pgwire.function_call import answer_call
-from shardforge.server.pgwire.greeting import Closed, SavedSession
+from shardforge.server.pgwire.greeting import Closed
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.reported import report_all, report_changes
 from shardforge.server.pgwire.rows import Shapes
 from shardforge.server.pgwire.statement_timer import StatementTimer
-from shardforge.server.pgwire.succession import has_begun, save_own_session
-from shardforge.server.sessions import TermEndedError
+from shardforge.server.sessions import shutdown_error
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
-from shardforge.sql.remote.service import TransactionService
-from shardforge.sql.remote.transaction import LeaderNeededError
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.types.encodings import UTF8
-from shardforge.txn.lease import LeaseLostError
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
@@ -68,14 +63,6 @@ class Conversation:
         self.output = Output(Shapes(self.session.settings), connection.sessions.telemetry, self.session.notices)
         assert connection.transport is not None, "connected"
         self.output.attach(connection.transport)
-        origin, node = connection.origin, connection.origin_node
-        self._service: TransactionService | None = None
-        self._control: ControlMessages | None = None
-        if origin is not None and origin.runs_statements and node is not None:
-            self._service = TransactionService(self.session, node, connection.abort, self._step_ended)
-            self._control = ControlMessages(self.session, self._service, self.output, replays=origin.replays)
-            self._control.ticket(greeting.ticket)
-            connection.sessions.steps.add(node, self._service.number, self._service)
         self._parameters = ParameterDecoder(self.session.settings)
         self._extended = Extended(self.session, self.output, self._parameters)
         self._delivery = Delivery(self.session, self.output, self._log, connection.drop_listener)
@@ -93,8 +80,6 @@ class Conversation:
         self._now_ns = connection.sessions.clock.monotonic_ns
         self._slice_ends = 0
         """When the flow's time slice ends; 0: it has just waited."""
-        self.wants_index = False
-        """Whether the next message is answered at once when there is a read index (`txn.read_index`)."""
         self._begun: Begun | None = None
         """The first message of those that `answer_now` has left, if it is half done."""
         self._immediate: dict[int, Callable[[bytes], bool]] = {
@@ -112,35 +97,27 @@ class Conversation:
     async def run(self) -> None:
         """Serve until the client leaves."""
         output = self.output
-        self.greet()
+        self._greet()
         next_message = self._connection.next_message
         while True:
             self._listening = True
             kind, body = await next_message()
             self._listening = False
             self.pauses = True
-            try:
-                if not output.writable:
-                    await output.drained()
-                elif self._now_ns() > self._slice_ends:
-                    if self._slice_ends:
-                        await yielding.yield_now(queued=len(self._connection.coming) > SLICE_MESSAGES)
-                    self._slice_ends = self._now_ns() + SLICE_NS
-            except asyncio.CancelledError:
-                self._connection.put_back(kind, body)  # the next session may answer it
-                raise
+            if not output.writable:
+                await output.drained()
+            elif self._now_ns() > self._slice_ends:
+                if self._slice_ends:
+                    await yielding.yield_now(queued=len(self._connection.coming) > SLICE_MESSAGES)
+                self._slice_ends = self._now_ns() + SLICE_NS
             self.pauses = False
             if kind == SYNC:
                 self.cancelled = None
             if self._skipping and kind not in (SYNC, TERMINATE):
-                if kind in (QUERY, FUNCTION_CALL):
-                    self._ignored()
                 continue
             if kind == TERMINATE:
-                self.session.gateway = None  # it claims nothing at another leader
                 output.send_due()
                 return
-            self._taken(kind, body)
             # A Sync behind a statement that waited has nothing to wait for as a rule; one that is half done has.
             begun = self._begun is not None
             if begun or kind != SYNC or self._skipping or not self._sync_now(body):
@@ -150,23 +127,14 @@ class Conversation:
             if self._connection.lost:
                 return
             if self.ending and self.at_rest:
-                raise self._connection.parting
+                raise shutdown_error()
 
-    def _taken(self, kind: int, body: bytes) -> None:
-        """The flow is about to answer a message."""
-
-    def _ignored(self) -> None:
-        """A message that asks for ReadyForQuery gets none."""
-        if self._control is not None:
-            self._control.ignored()
-
-    def greet(self) -> None:
+    def _greet(self) -> None:
         """Tell the client that it is in, and what it has to know."""
         session, output = self.session, self.output
         output.add(backend.AUTHENTICATION_OK)
-        report_all(output, session.settings, self._connection.own_transport)
+        report_all(output, session.settings, self._connection.transport)
         output.add(backend.backend_key_data(session.process_id, session.secret))
-        self._tell_news()
         output.ready("I")
 
     def answer_now(self, messages: Sequence[frontend.Message]) -> int:
@@ -193,7 +161,7 @@ class Conversation:
                 handler = immediate.get(kind)
                 if handler is not None and handler(body):
                     continue
-                if kind == TERMINATE or self.ending or self.wants_index:
+                if kind == TERMINATE or self.ending:
                     return count
                 begun = yielding.begun(Begun, self._carry_out(kind, body))
                 if not begun.ended:
@@ -202,10 +170,6 @@ class Conversation:
         except Exception:  # noqa: BLE001
             return count  # of a handler: nothing was done, and it fails again, or takes long
         return len(messages)
-
-    def ask_index(self, told: Callable[[], None]) -> None:
-        """Call `told`, later, when there is a read index."""
-        raise AssertionError("sessions that another node holds want one")
 
     def _may_go_on(self) -> bool:
         return self.output.writable and self._now_ns() <= self._slice_ends
@@ -241,40 +205,7 @@ class Conversation:
     def at_rest(self) -> bool:
         """Whether nothing of the client's is lost if the session ends between two messages."""
         session = self.session
-        if session.in_block and (has_begun(session) or not self._connection.goes_on):
-            return False
-        if self._service is not None and self._service.busy:
-            return False
-        return session.settled and not self._skipping and not self._extended.portals
-
-    def _step_ended(self) -> None:
-        """The gateway has answered for this session, so what `_ready` tells is told unasked."""
-        session = self.session
-        if session.settings.changed:
-            report_changes(self.output, session.settings, self._connection.own_transport)
-            self.output.flush()
-        if session.in_block:
-            session.state = "idle in transaction"
-        elif session.settled:
-            session.state = "idle"
-            if session.channels.inbox:
-                self._delivery.wake()
-        if self.ending:
-            self._connection.loop.call_soon(self._connection.shut_down)  # its answer leaves first
-
-    async def leave(self) -> SavedSession:
-        """End the session; what the next one has to know."""
-        lost = not self._skipping and self.session.status != "E" and not self.at_rest
-        self.output.flush()
-        return await save_own_session(
-            self.session, self._extended.empty, self.close, skipping=self._skipping, lost=lost
-        )
-
-    def cancel_at_other_node(self) -> None:
-        """Cancel what another node does for the client: here, the one that it is connected to."""
-        if self._service is not None:
-            connection, session = self._connection, self.session
-            connection.sessions.cancel_at(connection.origin_node, session.process_id, session.secret)
+        return not session.in_block and session.settled and not self._skipping and not self._extended.portals
 
     async def _answer(self, kind: int, body: bytes) -> None:
         begun, self._begun = self._begun, None
@@ -340,7 +271,7 @@ class Conversation:
             await self._simple_query(text)
             self._ready()
         elif kind == SYNC:
-            await self._finish_batch()
+            await self.session.finish_implicit()
             await self._extended.end_transaction()
             self._ready()
         elif kind == CLOSE:
@@ -351,16 +282,8 @@ class Conversation:
             for piece in await yielding.preemptible(answer_call(self.session, self._parameters, body)):
                 self.output.add(piece)
             self._ready()
-        elif kind == NAMES and self._control is not None:
-            self._control.take_names(body)
         elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # the rest of a COPY that has failed
             raise NetworkError(f"invalid frontend message type {kind}", "08P01")
-
-    async def _finish_batch(self) -> None:
-        """Commit the implicit transaction, if there is one."""
-        if self._control is not None:
-            self._control.ends_batch = True
-        await self.session.finish_implicit()
 
     async def _guarded(self, kind: int, statement: Awaitable[None]) -> None:
         """Run with the statement timeout; a cancellation becomes the error that explains it."""
@@ -383,7 +306,7 @@ class Conversation:
             raise QueryError("stack depth limit exceeded", "54001") from None
         except MemoryError:
             raise QueryError("out of memory", "53200") from None
-        except (DatabaseError, LeaderNeededError, Closed):  # the last: the client has gone, amid a COPY
+        except (DatabaseError, Closed):  # the last: the client has gone, amid a COPY
             raise
         except Exception as error:
             raise internal_error(error) from error
@@ -392,22 +315,10 @@ class Conversation:
             self._timer.stop(goes_on=kind in (PARSE, BIND))
             connection.settle()
 
-    def _tell_news(self, *, ran: bool = False) -> None:
-        """Tell the node that runs the session's statements, if one does, what has changed; `ran`: by one run here."""
-        if self._control is not None:
-            self._control.ends_batch = False
-            self._control.news(ran=ran)
-
     async def _failed(self, error: DatabaseError) -> None:
-        session, connection = self.session, self._connection
-        ending = self.ending or connection.terminated is not None
-        if self._service is not None and self._service.is_for_next_leader(error, ending=ending):
-            raise TermEndedError(error.message, "57P01")
-        if isinstance(error, LeaseLostError):  # the next statement waits for the next leader
-            error = TransactionError(error.message, "40001", hint="The transaction might succeed if retried.")
+        session = self.session
         await session.fail()
         await self._extended.end_transaction()
-        self._tell_news()
         self._log.failed(session, self._kind, error)
         self.output.send_notices()
         self.output.add_text(backend.error_response(error))
@@ -418,11 +329,10 @@ class Conversation:
         if session.notices:
             self.output.send_notices()
         if session.settings.changed:
-            report_changes(self.output, session.settings, self._connection.own_transport)
+            report_changes(self.output, session.settings, self._connection.transport)
         if session.channels.inbox and session.status == "I":
             self._delivery.send()
         session.state = "idle" if session.status == "I" else "idle in transaction"
-        self._tell_news(ran=True)
         self.output.ready(session.status)
 
     def pause_writing(self) -> None:
@@ -448,7 +358,7 @@ class Conversation:
         known = self._known(text)
         if known is None or not self._run_now(known):
             await yielding.preemptible(self._script(text))
-        await self._finish_batch()
+        await self.session.finish_implicit()
 
     def _known(self, text: str) -> Prepared | None:
         """The statement from the plan cache; None also when its literals take long to read."""
@@ -532,8 +442,6 @@ class Conversation:
         return True
 
     def _flush(self, _: bytes) -> bool:
-        if self._control is not None:
-            self._control.restorable()
         self.output.mark_due()
         return True
 
@@ -574,7 +482,7 @@ class Conversation:
 
     async def _copy(self, outcome: Outcome) -> None:
         if outcome.copy_in is not None:
-            await take_copy(self._connection, self.output, outcome.copy_in, self._ignored)
+            await take_copy(self._connection, self.output, outcome.copy_in)
         elif outcome.copy_out is not None:
             await send_copy(self.output, outcome.copy_out)
 
@@ -582,8 +490,4 @@ class Conversation:
         """The connection ends: nothing of the session stays."""
         if self._timeout is not None:
             self._timeout.cancel()
-        node = self._connection.origin_node
-        if self._service is not None and node is not None:
-            self._service.close()
-            await self._connection.sessions.steps.remove(node, self._service.number)
         await followed_by(self.session.close(), self._extended.end_transaction)

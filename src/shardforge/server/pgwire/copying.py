@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import aclosing
 from typing import Protocol
 
@@ -35,12 +34,12 @@ class Messages(Protocol):
     def bodies_here(self, kind: int) -> list[bytes]: ...
 
 
-async def take_copy(messages: Messages, output: Output, copy: CopyIn, ignored: Callable[[], None]) -> None:
-    """COPY FROM STDIN; `ignored` hears of each Sync meanwhile. Raises OutOfStepError, and what the COPY raises."""
-    await followed_by(_take_rows(messages, output, copy, ignored), copy.close)
+async def take_copy(messages: Messages, output: Output, copy: CopyIn) -> None:
+    """COPY FROM STDIN. Raises OutOfStepError, and what the COPY raises."""
+    await followed_by(_take_rows(messages, output, copy), copy.close)
 
 
-async def _take_rows(messages: Messages, output: Output, copy: CopyIn, ignored: Callable[[], None]) -> None:
+async def _take_rows(messages: Messages, output: Output, copy: CopyIn) -> None:
     output.add(backend.copy_response(b"G", copy.columns, binary=copy.binary))
     output.flush()
     while True:
@@ -54,9 +53,7 @@ async def _take_rows(messages: Messages, output: Output, copy: CopyIn, ignored: 
         elif kind == COPY_FAIL:
             reason = frontend.read_copy_fail(body)
             raise QueryError(f"COPY from stdin failed: {reason}", "57014")
-        elif kind == _SYNC:
-            ignored()
-        elif kind != _FLUSH:
+        elif kind not in (_SYNC, _FLUSH):
             raise OutOfStepError(f"unexpected message type 0x{kind:02X} during COPY from stdin", "08P01")
 
 

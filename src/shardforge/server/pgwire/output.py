@@ -16,7 +16,6 @@ from shardforge.scheduler.yielding import yield_now, yield_point
 from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.charsets import to_client
-from shardforge.server.pgwire.journal import Journal
 from shardforge.server.pgwire.rows import Shape, Shapes
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.session.outcome import Outcome, Row
@@ -52,8 +51,6 @@ class Output:
         self._ended = False
         self._amid = False
         """Whether a part of a message has been written."""
-        self.journal: Journal | None = None
-        """Hears what is written, and leaves out what the client has already."""
         self._transport: asyncio.WriteTransport | None = None
         self._writable: asyncio.Future[None] | None = None
 
@@ -71,6 +68,14 @@ class Output:
         encoding = self._shapes.settings.client_encoding
         self.add(message if encoding == UTF8 else to_client(message, encoding))
 
+    def take_back(self, message: bytes) -> bool:
+        """Whether this was the last message, and not due: then it is never written."""
+        pieces = self._pieces
+        if len(pieces) == self._due or pieces[-1] != message:
+            return False
+        self._size -= len(pieces.pop())
+        return True
+
     def mark_due(self) -> None:
         """The client may wait for all that is queued."""
         self._due = len(self._pieces)
@@ -81,23 +86,6 @@ class Output:
         pieces.append(backend.READY[status])
         self._size += READY_BYTES
         self._due = len(pieces)
-
-    @property
-    def queued(self) -> int:
-        """How many bytes have yet to be written."""
-        return self._size
-
-    def take_back(self, message: bytes) -> bool:
-        """Whether this was the last message, and not due: then it is never written."""
-        pieces = self._pieces
-        if len(pieces) == self._due or pieces[-1] != message:
-            return False
-        self._size -= len(pieces.pop())
-        return True
-
-    def discard(self) -> None:
-        """Drop the queued output without writing it."""
-        self._pieces, self._size, self._due = [], 0, 0
 
     def send_due(self) -> None:
         """Write what is due, or everything where much is queued."""
@@ -117,10 +105,8 @@ class Output:
 
     def _write(self, data: bytes | memoryview) -> None:
         transport = self._transport
-        if self.journal is not None:
-            data = self.journal.tell(data)
         self._telemetry.bytes_sent_total += len(data)
-        if data and transport is not None and not self._ended and not transport.is_closing():
+        if transport is not None and not self._ended and not transport.is_closing():
             transport.write(data)
 
     def flush(self) -> None:
@@ -131,7 +117,6 @@ class Output:
     def end(self, error: DatabaseError) -> None:
         """Write what is queued, and `error` as the last message of the connection."""
         self.flush()
-        self.journal = None  # also amid a replay
         self.add_text(backend.error_response(error, severity="FATAL"))
         self.flush()
         self._ended = True

@@ -12,7 +12,7 @@ from shardforge.sql.session.settings.values import Settings
 
 
 def report_all(output: Output, settings: Settings, transport: asyncio.Transport | None) -> None:
-    """Report all settings at the beginning of a session. `transport`: the client's own, if it is connected here."""
+    """Report all settings at the beginning of a session."""
     for parameter in REPORTED:
         output.add_text(backend.parameter_status(parameter.name, settings.show(parameter.name)))
     _keep_alive(transport, settings)

@@ -16,6 +16,7 @@ from shardforge.shard.command import Applied, applied_of, encode_applied
 from shardforge.shard.consensus import encode_membership
 from shardforge.shard.description import put_description
 from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.ledger import Ledger, put_ledger
 from shardforge.shard.log import ShardLog
 from shardforge.shard.repair.catalog_copy import END, START, CatalogCopy, read_copy
 from shardforge.storage import mvcc
@@ -60,8 +61,8 @@ def rebuild_catalog(
     except BaseException:
         engine.close()
         raise
-    if lost:
-        engine.write([mvcc.put_kept_from(wall_us)])
+    if lost:  # without a roster every process joins again, and reads the catalog that is left
+        engine.write([mvcc.put_kept_from(wall_us), put_ledger(Ledger())])
     engine.flush()
     directory.use_folder(path)
     return engine, lost
@@ -118,6 +119,7 @@ def put_own_records(engine: Engine, shard: ShardDescriptor, node: NodeId, log: S
             put_description(shard),
             mvcc.put_membership(encode_membership(ConfState(voters=(node,)))),
             mvcc.put_kept_from(wall_us),
+            put_ledger(Ledger()),
             mvcc.put_applied(encode_applied(Applied(last, log.term(last) or 0))),
         ]
     )

@@ -43,6 +43,7 @@ from shardforge.shard.command import (
 from shardforge.shard.consensus import FIRST, found, membership_of
 from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.ledger import ledger_of
 from shardforge.shard.log import Entry, ShardLog
 from shardforge.shard.repair.catalog_copy import END, START
 from shardforge.shard.repair.catalog_salvage import MakeEngine, put_own_records, rebuild_catalog
@@ -224,7 +225,7 @@ def _damaged_engine(
 def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
     """Whether the engine says what it has applied, and for whom."""
     try:
-        applied_of(engine), membership_of(engine), described(engine, shard), mvcc.kept_from(engine)
+        applied_of(engine), membership_of(engine), described(engine, shard), mvcc.kept_from(engine), ledger_of(engine)
     except DamageError:
         return False
     return True

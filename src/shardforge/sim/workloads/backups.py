@@ -113,13 +113,18 @@ async def _here(call: Callable[[], T]) -> T:
     return call()
 
 
+def memory_archive() -> Archive:
+    """An archive without backups."""
+    tokens = count()
+    return Archive(MemoryPlace(), Header(FORMAT, "place"), Codec(), _here, lambda: str(next(tokens)))
+
+
 class BackedUp:
     """Transfers, backups and restores."""
 
     def __init__(self) -> None:
         self.wrong: list[str] = []
-        tokens = count()
-        self._archive = Archive(MemoryPlace(), Header(FORMAT, "place"), Codec(), _here, lambda: str(next(tokens)))
+        self._archive = memory_archive()
         self._restoring: tuple[str, Timestamp] | None = None
         self._restored: dict[str, Timestamp] = {}
 

@@ -20,6 +20,7 @@ from shardforge.sim.checkers import (
 )
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.workloads.backups import BackedUp
+from shardforge.sim.workloads.deadlocks import Deadlocks
 from shardforge.sim.workloads.families import Families
 from shardforge.sim.workloads.followed import Followed
 from shardforge.sim.workloads.holders import Holders
@@ -28,6 +29,7 @@ from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.queue import Queue
 from shardforge.sim.workloads.seats import Seats
 from shardforge.sim.workloads.tickets import Tickets
+from shardforge.sim.workloads.triggers import Triggers
 from shardforge.sim.workloads.twins import Twins
 from shardforge.sql.session.session import Session
 
@@ -448,7 +450,9 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "holders": Holders,
     "seats": Seats,
     "twins": Twins,
+    "triggers": Triggers,
+    "deadlocks": Deadlocks,
 }
 """The workloads by the names that --workload takes."""
-AT_THE_LEADER = ("fed-bank", "backup", "followed", "loads")
-"""The workloads whose clients do more than execute statements."""
+UNWIRED = ("fed-bank", "backup", "followed", "loads")
+"""The workloads whose clients do more than execute statements, and so need the session itself."""

@@ -1,4 +1,4 @@
-"""A table without a key, whose writers lock no row, and auditors who lock it whole (`sql.catalog.loans`)."""
+"""A table without a key, whose writers lock no row, and auditors who lock it whole."""
 
 from __future__ import annotations
 
@@ -18,8 +18,6 @@ class _Booking:
     written: int = 0
     """The rank at which its first INSERT was answered."""
     outcome: str = "unknown"
-    replayed: bool = True
-    """Whether it may have lost its locks, and begun anew behind an auditor."""
 
 
 class Ledger:
@@ -42,7 +40,7 @@ class Ledger:
             audit = (await client.attempt(lambda session: self._audit(session, client, thinking))).value
             self._audits += [audit] if audit else []
             return
-        number, booking, replays = len(self._bookings), _Booking(), client.replays()
+        number, booking = len(self._bookings), _Booking()
         self._bookings.append(booking)
 
         async def book(session: Session) -> None:
@@ -55,7 +53,6 @@ class Ledger:
             await session.execute("COMMIT")
 
         booking.outcome = (await client.attempt(book)).outcome
-        booking.replayed = client.replays() != replays
 
     async def _audit(self, session: Session, client: Client, thinking: float) -> tuple[int, set[int]]:
         asked = client.rank()
@@ -81,6 +78,6 @@ class Ledger:
             if booking.outcome != "unknown" and (number in there) != (booking.outcome == "ok"):
                 self.wrong.append(f"booking {number} was {booking.outcome}, which the table does not agree with")
             overtaken = any(asked > booking.written and number not in seen for asked, seen in self._audits)
-            if overtaken and booking.outcome == "ok" and not booking.replayed:
+            if overtaken and booking.outcome == "ok":
                 self.wrong.append(f"a lock of the table did not wait for booking {number}")
         return self.wrong

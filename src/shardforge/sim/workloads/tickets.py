@@ -36,7 +36,7 @@ class Tickets:
         )
 
     async def step(self, client: Client) -> None:
-        """One sale: in a block, or by one statement that runs at the leader."""
+        """One sale: in a block, or by one statement."""
         number, desk = len(self.sales), client.random.randint(1, DESKS)
         sale = Sale()
         self.sales.append(sale)

@@ -7,7 +7,8 @@
     runs      writes sorted files of versions; `seen` finds a unique key that is there twice
     jobs      loads rows, or copies stored rows into other indexes or another layout
     columns   reads stored rows as Arrow columns, for the columnar copy
-    sources   makes the copies of engines from which jobs read stored rows
+    sources   copies engines, or fetches pages from other nodes; `stored` reads both in the worker
+    amounts   asks the leaders of shards how many rows and bytes they have
     encoding  only makes rows, which a session then writes
     workers   runs the jobs in processes, or in place
 

@@ -7,7 +7,6 @@ there, although the versions that say what became of the others are collected.
 
 from __future__ import annotations
 
-from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -15,10 +14,9 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from shardforge.sql.bulk.jobs import stored_rows
 from shardforge.sql.bulk.messages import FINGERPRINT, ColumnsRequest, Gathered
+from shardforge.sql.bulk.stored import stored_rows
 from shardforge.sql.catalog.missing import missing_values
-from shardforge.storage.rocksdb.checkpoints import open_copy
 from shardforge.storage.rows.rowblocks import matrix_of
 from shardforge.storage.rows.rowcolumns import OutOfRangeError, RowColumns
 from shardforge.storage.rows.versions import Seen
@@ -42,10 +40,7 @@ class Columns:
         self._request = request
         self._reader = RowColumns(table.layouts, request.columns, missing_values(table))
         self._names = [*(f"c{column}" for column in request.columns), FINGERPRINT]
-        self._copies = [open_copy(Path(copy)) for copy in request.copies]
-        self._stored = chain.from_iterable(
-            stored_rows(copy, table, request.timestamp, request.spans) for copy in self._copies
-        )
+        self._stored = stored_rows(request.copies, table, request.timestamp, request.spans)
         self._files = 0
         self._newest = 0
 
@@ -89,8 +84,7 @@ class Columns:
 
     def close(self) -> None:
         """Let go of the copies."""
-        for copy in self._copies:
-            copy.engine.close()
+        self._stored.close()
 
 
 def fingerprints(keys: pa.Array, timestamps: Words) -> Words:

@@ -7,8 +7,7 @@ on. So its memory is bounded, and each file is on its way while the next run is 
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Final
 
@@ -28,23 +27,17 @@ from shardforge.sql.bulk.messages import (
     Twice,
 )
 from shardforge.sql.bulk.runs import Runs
+from shardforge.sql.bulk.stored import stored_rows
 from shardforge.sql.bulk.terms import maker_of
 from shardforge.sql.bulk.texts import DoubtError
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
-from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.missing import missing_values
-from shardforge.storage import mvcc
-from shardforge.storage.rocksdb.checkpoints import Copy, open_copy
 from shardforge.storage.rows.rowblocks import BlockReader, BlockWriter, Column, no_rows, numbered
 from shardforge.storage.rows.versions import Seen as SeenRows
-from shardforge.storage.rows.versions import seen_at
-from shardforge.storage.sst.long_scans import pairs_between
 
 RUN_BYTES: Final = 48 << 20
 """So much is gathered, sorted and written at once; sorting takes about three times as much memory."""
 BLOCK_BYTES: Final = 4 << 20
-BLOCK_ROWS: Final = 1 << 12
-"""So many stored rows are asked for at once, where they are not read from files."""
 ROWS_AT_ONCE: Final = 1 << 17
 """Then the node hears how far it is."""
 
@@ -177,10 +170,7 @@ class Copying(_Job):
         self._reader = BlockReader(old.layouts, missing_values(old), used)
         self._new, self._old = new.layouts[-1], dict(old.layouts[-1])
         self._not_null = [column.id for column in new.columns if column.not_null and not column.dropped]
-        self._copies = [open_copy(Path(copy)) for copy in request.copies]
-        self._stored = chain.from_iterable(
-            stored_rows(copy, old, request.timestamp, request.spans) for copy in self._copies
-        )
+        self._stored = stored_rows(request.copies, old, request.timestamp, request.spans)
 
     def gather(self) -> Progress:
         """Take rows until the run is full, or a moment has passed."""
@@ -215,19 +205,4 @@ class Copying(_Job):
 
     def close(self) -> None:
         """Let go of the copies."""
-        for copy in self._copies:
-            copy.engine.close()
-
-
-def stored_rows(copy: Copy, table: Table, timestamp: int, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[SeenRows]:
-    """The versions of a table's rows that a reader at a timestamp sees, some thousands at a time."""
-    owns = IndexSpace(table, table.indexes[0]).owner()
-    for start, end in spans:
-        decided = b""
-        for pairs in pairs_between(copy, *mvcc.history_span(start, end), BLOCK_ROWS):
-            seen = seen_at(pairs, timestamp, decided)
-            decided = seen.decided
-            if owns is not None:
-                places = [place for place, key in enumerate(seen.keys.to_pylist()) if owns(key)]
-                seen = seen.taken(places)
-            yield seen
+        self._stored.close()

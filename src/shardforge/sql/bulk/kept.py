@@ -23,6 +23,8 @@ class Kept:
         self._runs = Runs(folder, name, plain=plain)
         self._path = folder / f"{name}.run"
         self._aside: list[Path] = []
+        self._last: tuple[pa.Array, pa.Array] | None = None
+        """The run that stays in memory. All runs outlast `write`, which a change of leaders makes the caller repeat."""
 
     @property
     def size(self) -> int:
@@ -50,6 +52,9 @@ class Kept:
         made = []
         if self._runs.size:
             self._runs.sort()
+            self._last = self._runs.run
+        if self._last is not None:
+            self._runs.run = self._last
             made += self._runs.write(timestamp, boundaries)
             self._runs.clear()
         for path in self._aside:
@@ -59,5 +64,4 @@ class Kept:
                 made += self._runs.write(timestamp, boundaries)
                 self._runs.clear()
                 del batch
-            path.unlink()
         return made

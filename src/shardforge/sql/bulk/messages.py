@@ -11,6 +11,8 @@ from shardforge.sql.catalog.descriptors import Table
 
 FINGERPRINT: Final = "h"
 """The name of the column of fingerprints: see `columns`."""
+PAGE_HEAD_BYTES: Final = 8
+"""In a file of fetched pages, each page follows its length."""
 
 
 class Settings(msgspec.Struct):
@@ -129,11 +131,21 @@ class Encoded(msgspec.Struct, frozen=True):
     """Whether the worker keeps the rows too, to make files of them."""
 
 
+class ShardCopy(NamedTuple):
+    """The stored versions of some keys of one shard, where a worker can read them."""
+
+    path: str
+    """The folder of an engine's copy, or a file of the pages that another node has sent."""
+    start: bytes
+    end: bytes
+    """An engine may hold other keys too, around a split or a merge. They do not count."""
+
+
 class CopyRequest(msgspec.Struct, frozen=True, tag=True):
     """Stored rows of `old`, read from copies of engines, become rows and entries of `new`."""
 
-    copies: tuple[str, ...]
-    """Folders, in the order of their keys."""
+    copies: tuple[ShardCopy, ...]
+    """They stand in the order of their keys."""
     old: Table
     new: Table
     indexes: tuple[int, ...]
@@ -149,7 +161,7 @@ class CopyRequest(msgspec.Struct, frozen=True, tag=True):
 class ColumnsRequest(msgspec.Struct, frozen=True, tag=True):
     """Stored rows of a table, read from copies of engines, become Arrow columns."""
 
-    copies: tuple[str, ...]
+    copies: tuple[ShardCopy, ...]
     table: Table
     columns: tuple[int, ...]
     spans: tuple[tuple[bytes, bytes], ...]

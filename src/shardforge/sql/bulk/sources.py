@@ -1,73 +1,130 @@
-"""The node's side of a job that reads stored rows: the shards that hold them, and copies of their engines.
+"""The node's side of a job that reads stored rows: it gives the worker a copy of each shard's part.
 
-A copy costs no more than some links. A worker can read only the shards that this node leads.
+A copy of a replica on this node, leader or follower, costs no more than some links. The versions in any other shard
+are fetched from its leader in pages, into a file. The caller keeps the versions of its timestamp meanwhile.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
+from typing import Final
 
+import msgspec
+
+from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.access import Shard
+from shardforge.shard.leader.messages import Close, MovedError
+from shardforge.shard.leader.stored import Portion, ReadPortion
+from shardforge.sql.bulk.amounts import amount_in, by_shard
+from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.storage.damage import DamageError
-from shardforge.storage.estimation import amount_of
+from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Pair
+from shardforge.storage.files import failure
 from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.participant import Participant
-from shardforge.txn.reads import wait_for
 
-Span = tuple[bytes, bytes]
-
-
-def local_shards(coordinator: Coordinator, spans: Sequence[Span]) -> list[Participant] | None:
-    """The shards that hold the spans; None unless all of them are led here."""
-    router = coordinator.router
-    found = list(dict.fromkeys(shard for start, end in spans for shard, _, _ in router.shards_of(start, end)))
-    return found if all(shard.remote is None and shard.term for shard in found) else None
+PAGE_PAIRS: Final = 4096
+"""Decoding a page and encoding it for the file takes about a millisecond each."""
 
 
 async def estimated_rows(coordinator: Coordinator, table: Table, *, enough: int = INFINITY) -> int | None:
-    """About how many rows a table has, or at least `enough`. None: not all of it can be read here."""
+    """About how many rows a table has, or at least `enough`. None: some of its files cannot be read now."""
     space = IndexSpace(table, table.indexes[0])
-    spans, owns, found = space.whole(), space.owner(), 0
-    for shard in local_shards(coordinator, spans) or ():
-        for start, end in spans:
-            try:
-                found += amount_of([(shard.replica.engine, start, end, owns)], rough=True).rows
-            except DamageError:  # a reader of the rows waits for the repair; an estimate need not
-                return None
-            if found >= enough:
-                return found
-            await yield_now()  # a look takes some milliseconds
-    return None if local_shards(coordinator, spans) is None else found
-
-
-async def applied(shard: Participant, spans: Sequence[Span], timestamp: Timestamp) -> None:
-    """Return when every commit up to a timestamp, drawn by now, is in the shard's engine."""
-    for start, end in spans:
-        for commit in shard.pending.visible_in(start, end, timestamp):  # those that begin from now on are later
-            while shard.pending.commits.get(commit.txn) is commit and commit.hides_from(timestamp):
-                await wait_for(commit)
+    with suppress(StorageError):  # a reader of the rows waits for a repair; an estimate need not
+        return (await amount_in(coordinator, space.whole(), space, enough=enough)).rows
+    return None
 
 
 async def engine_copies(
-    coordinator: Coordinator, table: Table, spans: Sequence[Span], timestamp: Timestamp, work: Work
-) -> tuple[str, ...] | None:
-    """Copies of the engines that have some rows of a table, with every commit on the table up to a timestamp."""
+    coordinator: Coordinator,
+    table: Table,
+    spans: Sequence[Span],
+    timestamp: Timestamp,
+    work: Work,
+    fetch_bytes: int = INFINITY,
+) -> tuple[ShardCopy, ...]:
+    """Copies of a table's rows in ascending spans, with every commit on the table up to a timestamp that was drawn.
+
+    They end before the spans do once `fetch_bytes` have come from other nodes. Raises: 57P03, StorageError.
+    """
     # Who reads a span of an engine also finds the row before it, so a commit on that one counts as well.
     rows = IndexSpace(table, table.indexes[0]).whole()
-    shards = local_shards(coordinator, spans)
-    generation = coordinator.router.generation
-    copies = []
-    for number, shard in enumerate(shards or ()):
-        await applied(shard, rows, timestamp)
-        folder = work.folder / f"copy.{number}"
-        await work.blocking.run(partial(shard.replica.engine.checkpoint, folder))
-        copies.append(str(folder))
-    # A shard that was split meanwhile has let go of rows.
-    if shards is None or generation != coordinator.router.generation or local_shards(coordinator, spans) != shards:
-        return None
+    copies: list[ShardCopy] = []
+    attempts = 0
+    while spans and fetch_bytes > 0:
+        shard, parts = next(iter(by_shard(coordinator, spans).items()))
+        attempts += 1
+        path, end = work.folder / f"copy.{attempts}", parts[-1][1]
+        with suppress(MovedError):
+            if not await _linked(shard, rows, timestamp, work, path):
+                await shard.ask(Close(timestamp, wait=True, spans=rows))
+                path = work.folder / f"pages.{attempts}"
+                end, fetch_bytes = await _fetch(coordinator, parts, work, path, fetch_bytes)
+            copies.append(ShardCopy(str(path), parts[0][0], end))
+            spans = spans_from(spans, end)
     return tuple(copies)
+
+
+def spans_from(spans: Sequence[Span], key: bytes) -> list[Span]:
+    """The part of the spans from a key on."""
+    return [(max(start, key), end) for start, end in spans if key < end]
+
+
+async def _linked(shard: Shard, rows: Sequence[Span], timestamp: Timestamp, work: Work, folder: Path) -> bool:
+    """Copy this node's replica of a shard; false if there is none that has all rows."""
+    replica = await shard.copy_at(timestamp, rows)
+    if replica is None or replica.damage is not None:
+        return False
+    engine = replica.engine
+
+    def is_unchanged() -> bool:  # one that was split, replaced or removed meanwhile has let go of rows
+        return replica.is_whole and replica.engine is engine and replica.descriptor.epoch == shard.descriptor.epoch
+
+    try:
+        await work.blocking.run(partial(engine.checkpoint, folder))
+    except StorageError:
+        if is_unchanged():
+            raise
+    return is_unchanged()
+
+
+async def _fetch(
+    coordinator: Coordinator, spans: Sequence[Span], work: Work, path: Path, bytes_left: int
+) -> tuple[bytes, int]:
+    """Write the versions in some spans to a file. Return the key at which they end, and how many more bytes may come.
+
+    Each page is asked of whoever leads its keys by then, so a new leader costs none of those that have come.
+    """
+    for start, end in spans:
+        key, at = start, mvcc.versions_of(start, end)[0]
+        while key < end:
+            shard, _, high = coordinator.router.part(key, end)
+            bound = mvcc.versions_of(key, high)[1]
+            try:
+                page: Portion = await shard.ask(ReadPortion(at, bound, PAGE_PAIRS))
+            except MovedError:
+                continue
+            last = mvcc.key_of(page.pairs[-1][0]) if page.more else b""
+            if bytes_left <= 0 and last > key:  # the versions of one key stay together
+                whole = [pair for pair in page.pairs if mvcc.key_of(pair[0]) != last]
+                await work.blocking.run(partial(_append, path, whole))
+                return last, 0
+            bytes_left -= await work.blocking.run(partial(_append, path, page.pairs))
+            key, at = (max(key, last), page.pairs[-1][0] + b"\x00") if page.more else (high, bound)
+    return spans[-1][1], bytes_left
+
+
+def _append(path: Path, pairs: Sequence[Pair]) -> int:
+    data = msgspec.msgpack.encode(pairs)
+    try:
+        with path.open("ab") as file:
+            file.write(len(data).to_bytes(PAGE_HEAD_BYTES))
+            return file.write(data)
+    except OSError as error:
+        raise failure(error, "store the rows of another node") from error

@@ -263,12 +263,11 @@ class Work:
 class Workers:
     """The workers of a node."""
 
-    def __init__(self, blocking: Blocking, folder: Path | None, has_older_nodes: Callable[[], bool]) -> None:
+    def __init__(self, blocking: Blocking, folder: Path | None) -> None:
         """`folder`: where files are made; None: work in place, and make them for engines in memory."""
         self.blocking = blocking
         self.in_place = folder is None
         self._folder = folder
-        self._has_older_nodes = has_older_nodes
         self._cleaned = False
         self._idle: list[Worker] = []
         self._count = 0
@@ -276,8 +275,8 @@ class Workers:
 
     @property
     def available(self) -> bool:
-        """Whether another job can begin. During an upgrade none can: a replica of the older version takes no files."""
-        return self._count < WORKERS_MAX and not self._has_older_nodes()
+        """Whether another job can begin."""
+        return self._count < WORKERS_MAX
 
     @property
     def spare(self) -> int:

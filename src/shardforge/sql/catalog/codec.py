@@ -2,9 +2,9 @@
 
     s catalog <kind> <database> <id>                     a descriptor: tag, database, then msgpack
     s catalogname <class> <database> <schema> <name>     the oid that holds a name (uniqueness among writers)
-    s counter <name>                                     the oid allocator
+    s counter <name>                                     the oid allocator, and the position of the log
+    s cataloglog <slot>                                  the changes of one commit (`sharing.journal`)
     s login key                                          what hides which roles exist (`passwords`)
-    s advisory record                                    which advisory locks can be claimed (`session.claims`)
     s sequence <storage id>                              a sequence's position
     s statistics <database> <table>                      a table's statistics (`statistics`)
     s dropped <storage id>                               stored rows that nothing names any more
@@ -68,7 +68,6 @@ DROPPED_PREFIX: Final = meta_key("dropped")
 SEQUENCE_PREFIX: Final = meta_key("sequence")
 OID_COUNTER: Final = meta_key("counter", "oid")
 LOGIN_KEY: Final = meta_key("login", "key")
-ADVISORY_RECORD: Final = meta_key("advisory", "record")
 
 
 def kind_prefix(kind: str) -> bytes:

@@ -473,6 +473,8 @@ class Schema(msgspec.Struct, frozen=True):
     comment: str | None = None
     temporary_session: int = 0
     acl: AccessList = None
+    temporary_start: int = 0
+    """The start number of the process that holds the temporary schema's session."""
 
 
 class Database(msgspec.Struct, frozen=True):

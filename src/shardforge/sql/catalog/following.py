@@ -1,4 +1,4 @@
-"""The catalog of a node that serves follower reads, as of the closed timestamp that it reads at.
+"""The catalog of a node that serves stale reads, as of the closed timestamp that it reads at.
 
 The two move on together and without waiting (`follow`), so a statement that is bound to the current snapshot and draws
 its timestamp without yielding reads with the schema of that timestamp. Snapshots are immutable: a transaction that
@@ -19,15 +19,14 @@ from shardforge.sql.catalog.snapshot import KIND_OF, Descriptor
 from shardforge.sql.catalog.statistics import STATISTICS_PREFIX, TablePlace, TableStatistics, decode_statistics
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage import mvcc
-from shardforge.txn.followed import FollowedShard
-from shardforge.txn.following import FollowerStore
+from shardforge.txn.past.store import FollowedShard, PastStore
 
 _START = codec.CATALOG_PREFIX
 _END = prefix_end(_START)
 _STATISTICS = STATISTICS_PREFIX, prefix_end(STATISTICS_PREFIX)
 
 
-def defaults_of(store: FollowerStore, user: str, database: str) -> dict[str, str]:
+def defaults_of(store: PastStore, user: str, database: str) -> dict[str, str]:
     """The settings of a role's sessions in a database, as of the store's timestamp. No other object is read."""
     role, found = _named(store, "role", user), _named(store, "database", database)
     if not isinstance(role, Role):
@@ -35,7 +34,7 @@ def defaults_of(store: FollowerStore, user: str, database: str) -> dict[str, str
     return session_defaults(found if isinstance(found, Database) else None, role)
 
 
-def _named(store: FollowerStore, kind: str, name: str) -> Descriptor | None:
+def _named(store: PastStore, kind: str, name: str) -> Descriptor | None:
     start, sought = codec.kind_prefix(kind), name.encode()
     for row in _rows(store, start, prefix_end(start), store.timestamp):
         if sought in row and (descriptor := codec.decode_row(row)[1]).name == name:
@@ -43,22 +42,22 @@ def _named(store: FollowerStore, kind: str, name: str) -> Descriptor | None:
     return None
 
 
-def _parts(store: FollowerStore, start: bytes, end: bytes) -> Iterator[tuple[FollowedShard, bytes, bytes]]:
+def _parts(store: PastStore, start: bytes, end: bytes) -> Iterator[tuple[FollowedShard, bytes, bytes]]:
     for shard, low, high in store.router.shards_of(start, end):
         assert isinstance(shard, FollowedShard), "the store has no others"
         yield shard, low, high
 
 
-def _rows(store: FollowerStore, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
+def _rows(store: PastStore, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
     for shard, low, high in _parts(store, start, end):
         for _, value in shard.open_scan(low, high, timestamp, reverse=False):
             yield value
 
 
 class FollowerCatalog(CatalogStore):
-    """The catalog of a `FollowerStore`, which tells it how far it is."""
+    """The catalog of a `PastStore`, which tells it how far it is."""
 
-    def __init__(self, store: FollowerStore, virtual: VirtualTables) -> None:
+    def __init__(self, store: PastStore, virtual: VirtualTables) -> None:
         """The catalog as of the store's timestamp, which is not 0."""
         super().__init__(store.coordinator, virtual)
         self._store = store

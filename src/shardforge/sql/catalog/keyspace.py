@@ -295,6 +295,10 @@ class IndexSpace:
             return None
         return self._number, self.index.number, self._shard_oids
 
+    def infix(self) -> bytes:
+        """Bytes that all its keys contain, and few others of a `whole` span."""
+        return _pack_place(self._number, self.index.number) if self.kind == "colocated" else b""
+
     def owner(self) -> Callable[[bytes], bool] | None:
         """Whether a key of a `whole` span is this index's; None when all are."""
         place = self.place()

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from shardforge.sql.catalog.descriptors import Database, Extension, Role, Routine, Schema, UserType
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.relations import VirtualTables
-from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot, Descriptor, StoredRelation
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot, Change, Descriptor, StoredRelation
 
 SYSTEM_SCHEMA_DESCRIPTORS: Final = tuple(
     Schema(id=oid, name=name, database_id=0) for name, oid in SYSTEM_SCHEMAS.items()
@@ -61,3 +61,12 @@ def snapshots_of(
         )
         for database in databases.values()
     }
+
+
+def relations_changed(before: Mapping[int, CatalogSnapshot], after: Mapping[int, CatalogSnapshot]) -> list[Change]:
+    """The changes of relations that lead from the snapshots of all databases to others."""
+    old, new = (
+        {(database, found.id): found for database, snapshot in snapshots.items() for found in snapshot.relations()}
+        for snapshots in (before, after)
+    )
+    return [Change("relation", *place, new.get(place)) for place in old | new if old.get(place) != new.get(place)]

@@ -128,14 +128,8 @@ def unknown_verifier(user: str, key: bytes) -> Verifier:
     return Verifier(ITERATIONS, hmac.digest(key, user.encode(), "sha256")[:SALT_BYTES], b"", b"")
 
 
-def login_ticket(role: Role, host: str, key: bytes) -> bytes:
-    """A ticket that shows the next leading node that a client has proved the role's current password."""
-    # No name has a zero byte, so nobody is shown a part of a ticket as a salt.
-    return hmac.digest(key, f"{role.name}\0{host}\0{role.verifier}".encode(), "sha256")
-
-
 async def login_key(coordinator: Coordinator, *, writes: bool) -> bytes:
-    """The key for `unknown_verifier` and `login_ticket`: made when it is first needed, unless this node only reads."""
+    """The key for `unknown_verifier`: made when it is first needed, unless this node only reads."""
     known = await coordinator.read_latest(codec.LOGIN_KEY)
     if known is not None or not writes:
         return known or secrets.token_bytes(KEY_BYTES)

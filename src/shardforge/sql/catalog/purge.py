@@ -4,29 +4,44 @@ DROP, TRUNCATE and rewrites leave a marker in the meta shard with their commit; 
 is the table's alone by one command a shard, others in batches, and the marker last, so that a crash in between only
 means that it is done again. Nobody can read these rows any more: their table's lock was held exclusively until the
 marker was committed. Readers of the past on other nodes are told where it begins (`Clear.horizon`).
-What was dropped after a timestamp that a backup still reads at stays until the backup has it.
+What was dropped after a timestamp that a backup still reads at stays until the backup has it. The controller does
+this work. A DDL statement of any process places a marker before it fills a storage, which is spared while it runs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterator
+import logging
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
-from shardforge.ids import Timestamp
+from shardforge.errors import ConsensusError, DatabaseError, TransactionError
+from shardforge.ids import INFINITY, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.scheduler.yielding import each, run_preemptible
+from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
+from shardforge.sql.catalog.sharing.journal import Publication
+from shardforge.sql.catalog.sharing.peers import CALL_SECONDS
+from shardforge.sql.catalog.store import CatalogStore
 from shardforge.txn.coordinator import (
     Coordinator,
     Isolation,
     LockStrength,
-    Transaction,
     WaitPolicy,
 )
+from shardforge.txn.store import Store
 
 Owns = Callable[[bytes], bool]
 _BATCH: Final = 1000
+_KEYS_A_ROUND: Final = 100_000
+PAUSE_SECONDS: Final = 1.0
+"""The time that dropped rows stay for follower reads on other nodes. It exceeds their usual lag."""
+
+BUILDING: Final = Method("purge.building", NOTHING, list[bytes], seconds=CALL_SECONDS)
+WANTED: Final = Method("purge.wanted", NOTHING, NOTHING, seconds=CALL_SECONDS)
+
+log = logging.getLogger("shardforge.catalog")
 
 
 def spaces_of(dropped: codec.Dropped) -> Iterator[IndexSpace]:
@@ -38,38 +53,87 @@ def spaces_of(dropped: codec.Dropped) -> Iterator[IndexSpace]:
                 yield IndexSpace(dropped.table, guard_of(index))
 
 
-async def purge(
-    coordinator: Coordinator,
-    building: dict[bytes, Transaction],
-    read_from: Callable[[], Timestamp],
-    pause: Callable[[], Awaitable[None]],
-    *,
-    limit: int = 100_000,
-) -> int:
-    """Remove what markers name; of spans shared with other tables up to about `limit` keys. 0: nothing is left.
+class Purger:
+    """One process's part in the removal."""
 
-    `pause` is awaited before: what other nodes read of the past moves on meanwhile, past the markers. `read_from`: the
-    oldest timestamp that a backup reads at; INFINITY: there is none.
-    """
-    for key in [k for k, owner in building.items() if not owner.is_open]:
-        del building[key]
-    removed = 0
-    markers, horizon = await _markers(coordinator)
-    if markers:
-        await pause()
-    for key, dropped in markers:
-        if key in building or read_from() < coordinator.router.shard_of(key).changed_at(key):
-            continue
-        for space in spaces_of(dropped):
-            owns = space.owner()
-            if owns is None:
-                await coordinator.clear(list(space.whole()), horizon)
+    def __init__(self, catalog: CatalogStore, store: Store) -> None:
+        self._catalog = catalog
+        self._store = store
+        self._wanted = catalog.purge_wanted
+        store.membership.answer(BUILDING, self._building)
+        store.membership.answer(WANTED, lambda _sender, _: self._want())
+        store.while_controller(self._want)
+        store.holds.ended.append(self._wanted.set)
+        catalog.listeners.append(self._installed)
+        catalog.peers.on_death.append(lambda _start: self._wanted.set())
+
+    async def _want(self) -> None:
+        self._wanted.set()
+
+    def _installed(self, publication: Publication) -> None:
+        if publication.changes and self._store.controls:
+            self._wanted.set()
+
+    async def _building(self, _sender: int = 0, _: None = None) -> list[bytes]:
+        """The markers that a transaction of this process may still remove."""
+        building = self._catalog.building
+        for key in [key for key, owner in building.items() if not (owner.is_open or owner.undecided)]:
+            del building[key]
+        return list(building)
+
+    async def run(self) -> None:
+        """Purge whenever it is wanted, or ask the controller to; until cancelled."""
+        while True:
+            await self._wanted.wait()
+            self._wanted.clear()
+            try:
+                if not self._store.controls:
+                    await self._building()
+                    await self._store.membership.to_controller(WANTED, None)
+                elif await self.purge(PAUSE_SECONDS):
+                    self._wanted.set()
+            except (ConsensusError, TransactionError) as failure:
+                log.debug("dropped rows stay for a moment: %s", failure)
+                await self._catalog.peers.clock.sleep(PAUSE_SECONDS)
+                self._wanted.set()
+            except DatabaseError as failure:
+                log.warning("dropped rows stay for now: %s", failure)
+
+    async def purge(self, pause_seconds: float = 0.0) -> int:
+        """Remove what markers name, and return how many keys went of spans that other tables share.
+
+        During the pause, what other nodes read of the past moves on, past the markers.
+        """
+        coordinator, peers = self._catalog.coordinator, self._catalog.peers
+        markers, horizon = await _markers(coordinator)
+        spared = set(await self._building())
+        if not markers:
+            return 0
+        spared.update(*(await peers.ask(BUILDING, None)).values())
+        await peers.clock.sleep(pause_seconds)
+        held_from, removed = await self._store.holds.oldest(INFINITY), 0
+        for key, dropped in markers:
+            if key in spared:
+                self._wanted.set()
                 continue
-            for start, end in space.whole():
-                removed += await _remove_span(coordinator, start, end, owns, limit - removed)
-                if removed >= limit:
-                    return removed
-        await _remove_marker(coordinator, key)
+            placed, marker = await coordinator.newest(key)  # its builder may have committed before it was asked
+            if marker is not None and placed <= held_from:
+                removed += await _remove(coordinator, dropped, horizon, _KEYS_A_ROUND - removed)
+                if removed >= _KEYS_A_ROUND:
+                    break
+                await _remove_marker(coordinator, key)
+        return removed
+
+
+async def _remove(coordinator: Coordinator, dropped: codec.Dropped, horizon: Timestamp, limit: int) -> int:
+    removed = 0
+    for space in spaces_of(dropped):
+        owns = space.owner()
+        if owns is None:
+            await coordinator.clear(list(space.whole()), horizon)
+            continue
+        for start, end in space.whole():
+            removed += await _remove_span(coordinator, start, end, owns, limit - removed)
     return removed
 
 

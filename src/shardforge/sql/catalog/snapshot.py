@@ -272,7 +272,7 @@ class CatalogSnapshot:
                 self.statistics = self.statistics.after_ddl(oid, self.table_by_id)
             elif kind == "schema":
                 old = self._schemas.pop(oid, None)
-                if old is not None:
+                if old is not None and self._schema_names.get(old.name) is old:
                     del self._schema_names[old.name]
                 if isinstance(descriptor, Schema):
                     self._add_schema(descriptor)

@@ -31,12 +31,11 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.database import Database, Reader
 from shardforge.sql.columnar.filling import Filled, Filling, ForeignRowsError, is_for_worker
 from shardforge.sql.columnar.layout import number_of
-from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges, logged, overlay_of
+from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges, Viewer, logged, overlay_of
 from shardforge.sql.columnar.table_copy import Stored, TableCopy, definition_of, drop
 from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.types import oids
-from shardforge.txn.coordinator import Transaction
-from shardforge.txn.feed import NetChanges, UnknownChangesError
+from shardforge.txn.feed import Feed, NetChanges, UnknownChangesError
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -52,7 +51,7 @@ log = logging.getLogger("shardforge.columns")
 
 
 class ColumnarCopy:
-    """The copy as one leader term uses it. `directory` None: in memory."""
+    """The copy as one membership of its process uses it. `directory` None: in memory."""
 
     def __init__(
         self,
@@ -67,7 +66,7 @@ class ColumnarCopy:
         """`spill`: where results wait that are large. When its disk is nearly full, there is no copy."""
         self.config = config
         self.was_stored = directory is not None and directory.exists()
-        """Whether an earlier leader term has left a copy."""
+        """Whether an earlier run has left a copy."""
         self._directory = directory
         self.lacks_space = spill.lacks_space
         self.following: dict[int, TableCopy] = {}
@@ -131,6 +130,10 @@ class ColumnarCopy:
         return self._locks.setdefault(number, asyncio.Lock())
 
     # ---- preparing tables ------------------------------------------------------------------------
+
+    def asked(self, table: Table) -> None:
+        """A query wants a table."""
+        self.asked_at[number_of(table)] = self.now()
 
     def rows_of(self, table: Table) -> int:
         """How many rows a table has, by its copy or by its statistics; 0: nobody knows."""
@@ -227,10 +230,10 @@ class ColumnarCopy:
         """Fill a table, and follow its changes from there on. `since`: see `Filling.by_worker`; None: by the node."""
         coordinator, number = self._coordinator, number_of(copy.table)
         space = IndexSpace(copy.table, copy.table.indexes[0])
-        now = await self._while_defined(copy)
-        at = snapshot if snapshot and since is None else now
-        changes = NetChanges(coordinator, space.whole(), space.owner(), at)
+        feed = await Feed.open(coordinator, space, (snapshot or None) if since is None else None)
+        changes, at = NetChanges(feed), feed.position
         try:
+            now = await self._while_defined(copy)
             filling = Filling(database, coordinator, copy, at)
             filled: Filled
             if since is None:
@@ -240,8 +243,8 @@ class ColumnarCopy:
                     filled = await filling.by_worker(work, since)
             self.stored[number] = filled.stored
             copy.changes, copy.recent = changes, RecentChanges(filled.unchanged_since)
-            if at < now:
-                await self._fold(database, copy, now, scans=True)
+            if at == snapshot:
+                await self._fold(database, copy, now, any_number=True)
         except BaseException:
             changes.close()
             raise
@@ -250,6 +253,7 @@ class ColumnarCopy:
     async def _while_defined(self, copy: TableCopy) -> Timestamp:
         """A timestamp for work that holds no lock on the table. Raises NotCopiedError if it is defined otherwise."""
         at = await self._coordinator.oracle.next()  # first: rows up to it have no newer definition than is seen next
+        await self._catalog.catch_up()
         if self.committed(copy.table) is None:
             raise NotCopiedError("a table that is defined anew")
         return at
@@ -271,14 +275,14 @@ class ColumnarCopy:
                 self._release(number)
             return number in self.following
 
-    async def _fold(self, database: Database, copy: TableCopy, at: Timestamp, *, scans: bool = False) -> Timestamp:
+    async def _fold(self, database: Database, copy: TableCopy, at: Timestamp, *, any_number: bool = False) -> Timestamp:
         """Bring a table of the copy to a timestamp, unless it is there or further: where it is then."""
         changes = copy.changes
         assert changes is not None, "it follows"
         if changes.since >= at:
             return changes.since
         try:
-            found = await changes.up_to(at, scans=scans)
+            found = await changes.up_to(at, any_number=any_number)
         except UnknownChangesError:
             raise NotCopiedError("many changes that are not in the copy yet") from None
         if found.old or found.new:
@@ -323,24 +327,24 @@ class ColumnarCopy:
     # ---- reading ---------------------------------------------------------------------------------
 
     async def answer(
-        self, tables: Sequence[Table], transaction: Transaction, sql: str, *, surely: bool = False
+        self, tables: Sequence[Table], viewer: Viewer, sql: str, *, surely: bool = False
     ) -> AsyncGenerator[pa.RecordBatch, None]:
-        """The result of a query of the copy, as of the transaction's snapshot.
+        """The result of a query of the copy, in a transaction's view.
 
         It is complete before its first part comes, so that rows can still answer after an error; with `surely` there
         is none to come. Raises NotCopiedError, QueryError 53200, and what DuckDB raises.
         """
         async with AsyncExitStack() as resources:
             async with self._running:
-                database, reader = await self._begun(tables, transaction)
+                database, reader = await self._begun(tables, viewer)
                 batches = database.answer(reader, sql, None if surely else self._spill)
                 await resources.enter_async_context(aclosing(batches))
                 await anext(batches)
             async for batch in batches:
                 yield batch
 
-    async def _begun(self, tables: Sequence[Table], transaction: Transaction) -> tuple[Database, Reader]:
-        """A connection to the copy whose state is the transaction's snapshot."""
+    async def _begun(self, tables: Sequence[Table], viewer: Viewer) -> tuple[Database, Reader]:
+        """A connection to the copy whose state is a transaction's view."""
         async with AsyncExitStack() as locks:
             copies = []
             for table in sorted(tables, key=number_of):
@@ -350,17 +354,12 @@ class ColumnarCopy:
                 copies.append(self.following[number_of(table)])
             database = self._database
             assert database is not None, "its tables follow"
-            transaction.begin_statement()
-            at = await transaction.read_timestamp()
-            overlays = []
+            view, overlays = await viewer(), []
             for copy in copies:
-                position = await self._fold(database, copy, at)
-                overlay = await overlay_of(copy, position, self._coordinator, transaction)
+                position = await self._fold(database, copy, view.snapshot)
+                overlay = await overlay_of(copy, position, self._coordinator, view)
                 if overlay is not None:
                     overlays.append(overlay)
-                if transaction.reads is not None:  # a serializable transaction has read all of the table
-                    space = IndexSpace(copy.table, copy.table.indexes[0])
-                    transaction.reads.spans += [[start, end] for start, end in space.whole()]
             return database, await database.reader(overlays)
 
 

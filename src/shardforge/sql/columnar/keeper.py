@@ -1,12 +1,14 @@
 """The background work of the columnar copy: it copies large tables before anybody asks, and lets others rest or go.
 
-While nothing is committed, it only compares two numbers now and then.
+Only a node that is alone copies ahead, because in a cluster most nodes are never asked for a report. While nothing is
+committed, such a node only compares two numbers now and then.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from shardforge.errors import DatabaseError
@@ -37,9 +39,20 @@ log = logging.getLogger("shardforge.columns")
 
 
 class Keeper:
-    """Looks after the copy of one leader term."""
+    """Looks after the copy of one process."""
 
-    def __init__(self, copy: ColumnarCopy, catalog: CatalogStore, workers: Workers, usage: Usage, clock: Clock) -> None:
+    def __init__(
+        self,
+        copy: ColumnarCopy,
+        catalog: CatalogStore,
+        workers: Workers,
+        usage: Usage,
+        clock: Clock,
+        commits: Callable[[], int],
+    ) -> None:
+        """`commits` counts those at this node's leaders."""
+        self._commits = commits
+        self._is_alone = catalog.coordinator.access.is_alone
         self._copy = copy
         self._catalog = catalog
         self._coordinator = catalog.coordinator
@@ -55,7 +68,7 @@ class Keeper:
         copy, coordinator = self._copy, self._coordinator
         if copy.was_stored:
             self._ahead = asyncio.create_task(self._resume(), name="columnar copy")
-        before = folded = coordinator.answered
+        before = folded = self._commits()
         surveyed, fold_at, was_quiet = -1, copy.now() + FOLD_SECONDS, False
         try:
             while True:
@@ -63,15 +76,15 @@ class Keeper:
                 if copy.is_open and (copy.damaged or copy.lacks_space()):
                     await self._give_up()
                     surveyed = -1
-                last = coordinator.answered
+                last = self._commits()
                 quiet, before = last == before, last
                 was_quiet |= quiet
                 due = copy.now() >= fold_at
-                # A node that has begun to lead copies its tables however busy it is.
+                # A node that has just begun copies its tables however busy it is.
                 if last != surveyed and ((quiet and not coordinator.active) or (due and (quiet or surveyed < 0))):
                     surveyed = last if self._begin_survey() else surveyed
                 if due:
-                    if last != folded:
+                    if last != folded or not self._is_alone():  # its tables keep old versions at all nodes
                         await self._fold(busy=not was_quiet)
                     folded, fold_at, was_quiet = last, copy.now() + FOLD_SECONDS, False
         finally:
@@ -116,7 +129,7 @@ class Keeper:
     # ---- copying ahead ---------------------------------------------------------------------------
 
     async def _resume(self) -> None:
-        """Take up what an earlier leader term has left."""
+        """Take up what an earlier run has left."""
         copy = self._copy
         try:
             await asyncio.gather(copy.open(), self._workers.warm())
@@ -129,10 +142,8 @@ class Keeper:
     def _begin_survey(self) -> bool:
         if self._ahead is not None and not self._ahead.done():
             return False
-        shards = self._coordinator.router.shards
-        if not all(shard.local for shard in shards) or (
-            sum(shard.replica.size_bytes for shard in shards) >= AHEAD_ROWS * _ROW_BYTES_MIN
-        ):
+        size = sum(replica.size_bytes for replica in self._coordinator.access.host.live)
+        if self._is_alone() and size >= AHEAD_ROWS * _ROW_BYTES_MIN:
             self._ahead = asyncio.create_task(self._survey(), name="columnar copy")
         return True
 
@@ -144,6 +155,8 @@ class Keeper:
     async def _survey(self) -> None:
         """Copy the large tables that are new or have grown much, one after the other."""
         tables = self._tables()
+        if not self._is_alone():
+            tables = {number: table for number, table in tables.items() if number in self._copy.stored}
         self._looked = {number: count for number, count in self._looked.items() if number in tables}
         for number, table in tables.items():
             counts = self._usage.counts.get(table.id)

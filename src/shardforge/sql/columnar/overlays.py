@@ -7,14 +7,17 @@ another one's, and adds those that the transaction sees.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.columnar.layout import number_of
 from shardforge.txn.coordinator import Coordinator, Transaction
-from shardforge.txn.reads import read_settled
+from shardforge.txn.point_reads import values_at
 
 if TYPE_CHECKING:
     import duckdb
@@ -26,6 +29,7 @@ ROWS_MAX: Final = 5_000
 """Each row that a transaction sees otherwise is looked up; of more, the row engine reads the table."""
 RECENT_MAX: Final = 20_000
 """Changed keys that are remembered for readers with older snapshots."""
+_MANY: Final = "many rows that the transaction sees otherwise"
 
 
 class NotCopiedError(Exception):
@@ -89,27 +93,49 @@ class Overlay(NamedTuple):
         )
 
 
-async def overlay_of(
-    copy: TableCopy, position: Timestamp, coordinator: Coordinator, transaction: Transaction
-) -> Overlay | None:
-    """The differences between the transaction's view and a table's copy, which is at `position`; None: none.
+class View(NamedTuple):
+    """The state that a transaction sees."""
 
-    Raises NotCopiedError.
-    """
+    snapshot: Timestamp
+    writes: dict[int, dict[bytes, bytes | None]]
+    """Its own rows, by the number of their table."""
+
+
+Viewer = Callable[[], Awaitable[View]]
+"""Is asked as late as possible, because a snapshot that is older than the copy needs an overlay."""
+
+
+async def view_of(transaction: Transaction, tables: Sequence[Table]) -> View:
+    """The view of a statement that begins now, and reads these tables whole. Raises NotCopiedError."""
+    transaction.begin_statement()
+    view = View(await transaction.read_timestamp(), {})
+    for table in tables if transaction.reads is not None or transaction.writes.values else ():
+        space = IndexSpace(table, table.indexes[0])
+        spans, owns = space.whole(), space.owner()
+        if transaction.reads is not None:
+            transaction.reads.spans += [[start, end] for start, end in spans]
+        written = (key for start, end in spans for key, _ in transaction.writes.in_span(start, end))
+        keys = list(islice(filter(owns, written), ROWS_MAX + 1))
+        if len(keys) > ROWS_MAX:
+            raise NotCopiedError(_MANY)
+        view.writes[number_of(table)] = dict(zip(keys, await transaction.get_many(keys), strict=True))
+    return view
+
+
+async def overlay_of(copy: TableCopy, position: Timestamp, coordinator: Coordinator, view: View) -> Overlay | None:
+    """The differences between a view and a table's copy, which is at `position`; None: none. Raises NotCopiedError."""
     from shardforge.storage.rows.rowcolumns import OutOfRangeError
 
-    snapshot = await transaction.read_timestamp()
-    keys = copy.recent.after(snapshot) if position > snapshot else set()
-    if transaction.writes.values:
-        space = IndexSpace(copy.table, copy.table.indexes[0])
-        owns = space.owner()
-        for start, end in space.whole():
-            keys.update(key for key, _ in transaction.writes.in_span(start, end) if owns is None or owns(key))
-    if len(keys) > ROWS_MAX:
-        raise NotCopiedError("many rows that the transaction sees otherwise")
+    own = view.writes.get(number_of(copy.table), {})
+    newer = copy.recent.after(view.snapshot) - own.keys() if position > view.snapshot else set()
+    if not own and not newer:
+        return None
+    if len(own) + len(newer) > ROWS_MAX:
+        raise NotCopiedError(_MANY)
+    keys = sorted(newer)
+    seen = [*own.values(), *await values_at(coordinator.access, keys, view.snapshot)]
     gone, added = [], []
-    for key in keys:
-        before, after = await read_settled(coordinator.router, key, position), await transaction.get(key)
+    for before, after in zip(await values_at(coordinator.access, [*own, *keys], position), seen, strict=True):
         if before != after:
             gone += [before] if before is not None else []
             added += [after] if after is not None else []

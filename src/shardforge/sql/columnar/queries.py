@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from shardforge.ids import Timestamp
@@ -14,9 +15,8 @@ from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.columnar.answers import Row, Writer, columns_of, rows_of
 from shardforge.sql.columnar.copy import ColumnarCopy
-from shardforge.sql.columnar.keeper import Keeper
-from shardforge.sql.columnar.layout import number_of
-from shardforge.sql.columnar.overlays import NotCopiedError, logged
+from shardforge.sql.columnar.overlays import NotCopiedError, logged, view_of
+from shardforge.sql.columnar.sharing import SharedCopy
 from shardforge.sql.columnar.translate import Answer, Translation, translate
 from shardforge.sql.columnar.values import UnfitError
 from shardforge.sql.execute.context import BATCH_ROWS, Run
@@ -45,19 +45,21 @@ log = logging.getLogger("shardforge.columns")
 
 
 class ColumnarQueries:
-    """The queries that one node answers from its columnar copy."""
+    """The queries that one process answers from its machine's columnar copy."""
 
-    def __init__(self, copy: ColumnarCopy, keeper: Keeper, telemetry: Telemetry) -> None:
+    def __init__(self, copy: ColumnarCopy | SharedCopy, telemetry: Telemetry, *work: Coroutine[Any, Any, None]) -> None:
+        """`work` runs in the background until `close`."""
         self.rows_min = copy.config.rows_min
         self.rows_held = 0
         self.copy = copy
         self._telemetry = telemetry
-        self._keeper = asyncio.create_task(keeper.run(), name="columnar copy")
+        self._work = [asyncio.create_task(one, name="columnar copy") for one in work]
 
     async def close(self) -> None:
         """Stop the work in the background. The copy stays on disk."""
-        self._keeper.cancel()
-        await asyncio.gather(self._keeper, return_exceptions=True)
+        for task in self._work:
+            task.cancel()
+        await asyncio.gather(*self._work, return_exceptions=True)
         await self.copy.close()
 
     # ---- whether and when columns answer ---------------------------------------------------------
@@ -109,7 +111,7 @@ class ColumnarQueries:
         snapshot: Timestamp | None = None if transaction.isolation is Isolation.READ_COMMITTED else transaction.snapshot
         found = []
         for table in run.memo[Translation].tables:
-            copy.asked_at[number_of(table)] = copy.now()
+            copy.asked(table)
             backlog = copy.backlog(table)
             if backlog is None or backlog > max(BACKLOG_MIN, run.seen // ROWS_A_CHANGE):
                 found.append((table, copy.prepare(table, snapshot)))
@@ -160,12 +162,11 @@ class ColumnarQueries:
         import duckdb
 
         error: Exception | None = None
+        viewer = partial(view_of, run.transaction, translation.tables)
         for wide in (False, True):
             translation, begun = translate(query, run, ordered=ordered, wide=True) if wide else translation, False
             try:
-                batches = self.copy.answer(
-                    translation.tables, run.transaction, translation.sql, surely=translation.surely
-                )
+                batches = self.copy.answer(translation.tables, viewer, translation.sql, surely=translation.surely)
                 async with aclosing(batches) as found:
                     async for batch in found:
                         begun = True

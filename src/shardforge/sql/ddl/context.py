@@ -40,7 +40,8 @@ from shardforge.sql.catalog.snapshot import (
     Change,
     Descriptor,
 )
-from shardforge.sql.catalog.store import CatalogStore, names_of
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.catalog.stored_rows import names_of
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, modes_of
 from shardforge.sql.catalog.typenames import type_below, types_below, types_of
 from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
@@ -258,20 +259,10 @@ class Ddl:
         If another transaction has changed it, the statement begins again where it may. `as_read`: or else it fails.
         """
         read = None if self.ctx.lock_owner.held.get(table.id, 0) & EXCLUSIVE else self._read.relation_by_id(table.id)
-        await self.store.locks.acquire(
-            self.ctx.lock_owner,
-            table.id,
-            mode,
-            timeout_ms=self.transaction.lock_timeout_ms,
-            nowait=nowait,
-            name=table.name,
-        )
-        self.ctx.catalog = self.store.refresh(self.ctx.catalog)
+        await self.acquire(self.change(table), mode, table.name, nowait=nowait)
         found: Any = self.catalog.relation_by_id(table.id)
         if found is None or type(found) is not type(table):
             raise OutdatedError(f'relation "{table.name}" does not exist', "42P01")
-        if isinstance(found, Sequence):
-            self.store.sequences.bar(found)
         if (as_read or self.may_repeat) and read is not None and found is not read and found != read:
             raise OutdatedError
         locked: Object = found
@@ -286,24 +277,33 @@ class Ddl:
         await self._outlast(table, TableLockMode.SHARE)
 
     async def _outlast(self, table: Table, mode: TableLockMode) -> None:
-        await self.store.locks.outlast(self.ctx.lock_owner, table.id, mode, self.transaction.lock_timeout_ms)
+        owner, timeout_ms = self.ctx.lock_owner, self.transaction.lock_timeout_ms
+        await self.store.locks.outlast(owner, table.id, mode, timeout_ms, private=self._is_private(self.change(table)))
 
     async def hold(self, found: Held, mode: TableLockMode) -> Held:
         """`lock` for schemas, routines, roles and databases. Raises: 42704 when it has gone meanwhile."""
         change = self.change(found)
-        await self._acquire(change.kind, change.id, mode, found.name)
+        await self.acquire(change, mode, found.name)
         now: Any = self.current(change)
         if now is None:
             raise OutdatedError(f'{change.kind} "{found.name}" does not exist', "42704")
         held: Held = now
         return held
 
-    async def _acquire(self, kind: str, oid: int, mode: TableLockMode, name: str) -> None:
+    async def acquire(self, about: Change, mode: TableLockMode, name: str, *, nowait: bool = False) -> None:
         """Lock an object of any kind, and see the catalog as of then."""
-        key = lock_key(kind, oid, self.database_id)
+        key, private = lock_key(about.kind, about.id, self.database_id), self._is_private(about)
         owner, timeout_ms = self.ctx.lock_owner, self.transaction.lock_timeout_ms
-        await self.store.locks.acquire(owner, key, mode, timeout_ms=timeout_ms, name=name)
+        await self.store.locks.acquire(
+            owner, key, mode, timeout_ms=timeout_ms, nowait=nowait, name=name, private=private
+        )
         self.ctx.catalog = self.store.refresh(self.ctx.catalog)
+
+    def _is_private(self, about: Change) -> bool:
+        """Whether no session of another process can use an object, because it is temporary or not committed."""
+        committed = self.store.current(self.catalog.database.name)
+        found = self.current(about, committed)
+        return found is None or self.store.is_temporary_here(found, committed)
 
     def strongest_lock(self, table: Table) -> TableLockMode:
         """The strongest mode in which this transaction has locked a table. Its partitions and children need no more."""
@@ -397,6 +397,7 @@ class Ddl:
             if lock.key in taken and lock.value is not None:
                 holder = codec.decode_int(lock.value)
                 if not any(change.id == holder for change in changes):
+                    await self.store.catch_up()  # the client may go on to use the other object
                     raise already_exists(taken[lock.key])
         for key in keys:
             value = writes[key]
@@ -415,7 +416,7 @@ class Ddl:
             known = read or self.current(change)
             if known is not None and not held.get(lock_key(change.kind, change.id, self.database_id), 0) & EXCLUSIVE:
                 mode = TableLockMode.ACCESS_EXCLUSIVE if new is None else TableLockMode.SHARE_UPDATE_EXCLUSIVE
-                await self._acquire(change.kind, change.id, mode, known.name)
+                await self.acquire(change, mode, known.name)
                 now = self.current(change)
                 if read is not None and now is not read and now != read:
                     raise OutdatedError
@@ -430,7 +431,7 @@ class Ddl:
         read = self.current(named, self._read)
         if read is None and self.current(named) is None:  # it is made along with the object, or is an extension's
             return
-        await self._acquire(kind, oid, TableLockMode.ACCESS_SHARE, "" if read is None else read.name)
+        await self.acquire(named, TableLockMode.ACCESS_SHARE, "" if read is None else read.name)
         now = self.current(named)
         # Schemas, roles and functions may change. Of a relation, the column that a view reads may have gone.
         if now is None or (kind == "relation" and read is not None and now is not read and now != read):
@@ -465,10 +466,7 @@ class Ddl:
 
     async def lock_type(self, known: Lockable, mode: TableLockMode) -> Lockable:
         """`lock` for a type, an extension, or an object of text search. Raises: 42704 when it has gone meanwhile."""
-        await self.store.locks.acquire(
-            self.ctx.lock_owner, known.id, mode, timeout_ms=self.transaction.lock_timeout_ms, name=known.name
-        )
-        self.ctx.catalog = self.store.refresh(self.ctx.catalog)
+        await self.acquire(self.change(known), mode, known.name)
         found: Any = self._type_or_object(known.id) or self.catalog.extensions.get(known.id)
         if found is None:
             word = WORDS.get(type(known), type(known).__name__.lower())
@@ -518,6 +516,8 @@ class Ddl:
         """Let no other transaction make a relation of that name before this one has ended; false: one has."""
         key = codec.name_key("relation", self.database_id, schema.id, name)
         [claimed] = await self.transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+        if claimed.value is not None:
+            await self.store.catch_up()
         return claimed.value is None
 
     def ensure_no_type(self, schema: Schema, name: str) -> None:

@@ -14,7 +14,7 @@ from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.numbers import Numbers, lasting, renumber
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor
-from shardforge.sql.catalog.store import write_changes
+from shardforge.sql.catalog.stored_rows import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
@@ -82,4 +82,4 @@ async def _copy_rows(ddl: Ddl, old: Table, new: Table, numbers: Numbers) -> None
                     await writer.flush()
     await writer.finish()
     if any(column.hidden for column in old.columns):
-        await ddl.store.sequences.continue_rowids(storage_number(new), storage_number(old))
+        await ddl.store.row_numbers.continue_rowids(storage_number(new), storage_number(old))

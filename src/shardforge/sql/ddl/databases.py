@@ -136,6 +136,7 @@ async def drop_database(ddl: Ddl, node: Node) -> str:
             "55006",
             detail=f"There {plural} using the database.",
         )
+    await ddl.store.catch_up()  # the last sessions may have made temporary tables meanwhile
     inside = ddl.store.current(name)
     for table in inside.tables():
         await ddl.mark_dropped(table)

@@ -49,11 +49,7 @@ class _Locking:
         ddl = self._ddl
         if access is not None:
             access.require(found, _rights(self._mode))
-        owner, timeout_ms = ddl.ctx.lock_owner, ddl.transaction.lock_timeout_ms
-        await ddl.store.locks.acquire(
-            owner, found.id, self._mode, timeout_ms=timeout_ms, nowait=self._nowait, name=found.name
-        )
-        ddl.ctx.catalog = ddl.store.refresh(ddl.catalog)
+        await ddl.acquire(ddl.change(found), self._mode, found.name, nowait=self._nowait)
         now = ddl.catalog.relation_by_id(found.id)
         if isinstance(now, View) and now.id not in self._views:
             self._views.add(now.id)

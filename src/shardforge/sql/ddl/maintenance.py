@@ -17,7 +17,7 @@ from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.statistics import encode_statistics, statistics_key
-from shardforge.sql.catalog.store import put_locked
+from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import evaluator

@@ -44,10 +44,10 @@ def portions(changes: Sequence[T]) -> Iterator[Sequence[T]]:
 
 
 class RowNumbers(Protocol):
-    """Where tables without a primary key get their row numbers from: the catalog's sequences."""
+    """The source of row numbers for tables without a primary key (`catalog.sharing.row_numbers`)."""
 
-    def take_rowid(self, storage_id: int) -> int | None: ...
-    async def reserve_rowids(self, storage_id: int, wanted: int = 1) -> None: ...
+    def take_rowid(self, storage_id: int, near: Transaction | None) -> int | None: ...
+    async def rowid(self, storage_id: int, near: Transaction | None) -> int: ...
 
 
 class LargeQueries(Protocol):

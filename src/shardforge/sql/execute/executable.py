@@ -26,7 +26,6 @@ from shardforge.sql.execute.dml.insert import Insert
 from shardforge.sql.execute.dml.instead import InsertThroughTriggers
 from shardforge.sql.execute.dml.triggers import BEGUN
 from shardforge.sql.execute.fastpath.at_once import AtOnce, at_once
-from shardforge.sql.execute.fastpath.firstlock import FirstLock
 from shardforge.sql.execute.fastpath.onerow import OneRow
 from shardforge.sql.execute.instrument import Counters
 from shardforge.sql.execute.large import LargeQuery
@@ -69,12 +68,9 @@ class Executable:
         """The way of a query for few rows."""
         self.one_row: OneRow | None = None
         """The way of a change of one row."""
-        self.first_lock: FirstLock | None = None
-        """The row that a change locks first, where the parameters alone tell."""
         if plan.failure is None:
             if isinstance(self._root, Change):
                 self.one_row = self._root.one_row
-                self.first_lock = self._root.first_lock
             elif plan.given is None and not self._precautions.collects:
                 self.short = at_once(plan.root, self._root)
         one_key = self.short is not None and self.short.reads_one_key

@@ -33,7 +33,6 @@ from shardforge.sql.execute.rows import (
 )
 
 if TYPE_CHECKING:
-    from shardforge.sql.execute.fastpath.firstlock import FirstLock
     from shardforge.sql.execute.fastpath.onerow import OneRow
 
 
@@ -99,8 +98,6 @@ class Change(Operator):
         """The way of a change of one row."""
         self.acts = False
         """Whether rows are written one by one, as functions that are called for the next ones may look for them."""
-        self.first_lock: FirstLock | None = None
-        """The row that is locked first, where the parameters alone tell."""
 
     @abstractmethod
     async def change(self, run: Run) -> tuple[int, list[Row]]:

@@ -20,10 +20,14 @@ from shardforge.sql.types.registry import sort_key
 RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
 
 
+_NUMBERING = ("txid_current", "txid_current_if_assigned", "pg_current_xact_id", "pg_current_xact_id_if_assigned")
+"""These functions are stable, but may ask the controller for a timestamp."""
+
+
 def may_wait(values: Any) -> bool:
     """Whether evaluating may wait: in volatile functions, and in all that are written in SQL or PL/pgSQL."""
     calls = (node for node in walk.nodes(values) if isinstance(node, tree.Call))
-    return any(call.volatile == "v" or call.proc >= FIRST_USER_OID for call in calls)
+    return any(call.volatile == "v" or call.proc >= FIRST_USER_OID or call.name in _NUMBERING for call in calls)
 
 
 def acts(values: Any) -> bool:

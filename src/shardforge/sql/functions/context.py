@@ -11,7 +11,6 @@ from random import Random
 from typing import Any
 
 from shardforge.ports import Clock
-from shardforge.sql.functions.draws import Draws
 from shardforge.sql.types.base import TypeSettings
 
 UNIX_EPOCH_TO_2000_US = 946_684_800_000_000
@@ -23,7 +22,6 @@ class EvalContext:
     __slots__ = (
         "catalog",
         "clock",
-        "draws",
         "random",
         "session",
         "settings",
@@ -38,7 +36,6 @@ class EvalContext:
         session: Any,
         clock: Clock,
         random: Random,
-        draws: Draws | None = None,
         catalog: Any = None,
         transaction_us: int = 0,
         statement_us: int = 0,
@@ -46,7 +43,6 @@ class EvalContext:
         self.settings = settings
         self.session = session
         self.random = random
-        self.draws = draws or Draws()
         self.catalog = catalog
         self.transaction_us = transaction_us
         self.statement_us = statement_us

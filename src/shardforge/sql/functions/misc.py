@@ -13,7 +13,6 @@ from typing import Any, Final
 from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.draws import UUIDS
 from shardforge.sql.functions.numbers.integers import out_of_range
 from shardforge.sql.functions.numbers.numeric import numeric_add, numeric_div_trunc
 from shardforge.sql.functions.registry import implements
@@ -78,15 +77,10 @@ implements("pg_num_nulls")(lambda *args: sum(arg is None for arg in args))
 implements("pg_num_nonnulls")(lambda *args: sum(arg is not None for arg in args))
 
 
-@implements("gen_random_uuid", "pg_random_uuid", "uuid_generate_v4", context=True)
-def gen_random_uuid(context: EvalContext) -> bytes:
+@implements("gen_random_uuid", "pg_random_uuid", "uuid_generate_v4")
+def gen_random_uuid() -> bytes:
     """A version 4 UUID."""
-    known = context.draws.again(UUIDS)
-    if isinstance(known, bytes):
-        return known
-    made = uuid.uuid4().bytes  # from the system: applications use these as secrets
-    context.draws.record(UUIDS, made)
-    return made
+    return uuid.uuid4().bytes  # from the system: applications use these as secrets
 
 
 # ---------------------------------------------------------------- sizes

@@ -43,22 +43,18 @@ class _Registered:
     call: Function
     context: bool
     typed: bool
-    needs_leader: bool
 
 
 _registered: dict[str, _Registered] = {}
 
 
-def implements(*keys: str, context: bool = False, typed: bool = False, needs_leader: bool = False) -> Callable[[F], F]:
-    """Register the decorated function for each key: a prosrc, or `name(argument types)`.
-
-    `needs_leader`: it asks the session for what only the leading node has, or it waits.
-    """
+def implements(*keys: str, context: bool = False, typed: bool = False) -> Callable[[F], F]:
+    """Register the decorated function for each key: a prosrc, or `name(argument types)`."""
 
     def register(function: F) -> F:
         for key in keys:
             assert key not in _registered, f"{key} is implemented twice"
-            _registered[key] = _Registered(function, context, typed, needs_leader)
+            _registered[key] = _Registered(function, context, typed)
         return function
 
     return register
@@ -107,12 +103,6 @@ def implementation(
         actual = proc.proargtypes if arg_types is None else arg_types
         call = call(actual, proc.prorettype if result_type is None else result_type)
     return Implementation(call, found.context)
-
-
-def needs_leader(proc: ProcRow) -> bool:
-    """Whether only the leading node can call the function."""
-    found = _find(proc)
-    return found is not None and found.needs_leader
 
 
 def is_implemented(proc: ProcRow) -> bool:

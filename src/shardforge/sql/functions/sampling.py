@@ -35,7 +35,7 @@ def _size(rows: int | None) -> int:
     return rows
 
 
-@implements("tsm_bernoulli_handler", context=True, typed=True, needs_leader=True)
+@implements("tsm_bernoulli_handler", context=True, typed=True)
 def _drawing(arg_types: tuple[int, ...], result_type: int) -> Callable[..., object]:
     del arg_types
     return _is_drawn if result_type == oids.BOOL else lambda _context, rows: _size(rows)
@@ -46,7 +46,7 @@ def _is_drawn(context: EvalContext, percent: float | None) -> bool:
     return context.random.random() < _share(percent)
 
 
-@implements("tsm_system_handler", needs_leader=True)
+@implements("tsm_system_handler")
 def is_drawn_again(percent: float | None, place: Tid, seed: float | None) -> bool:
     """REPEATABLE: the same sample for the same seed, while the table stays as it is."""
     if seed is None:

@@ -9,10 +9,9 @@ the part that other sessions see. `SessionState` (`state.py`) adds the catalog v
 transaction. `Session` adds running, commit and rollback. A command calls back into it only through `Runner`.
 
 Invariants: one task at a time uses a session. After an error and `fail`, it is idle and its transaction holds nothing,
-or it is in a failed block. Inside this package only `commands.dispatch`, `scripts` and `restorable` import `Session`.
+or it is in a failed block. Inside this package only `commands.dispatch` and `scripts` import `Session`.
 
-    sub-packages       plan_cache  commands  transaction  settings  copy  info
+    sub-packages       plan_cache  commands  transaction  settings  copy  info  cluster
     results            outcome  cursors
-    between sessions   channels (LISTEN, NOTIFY)  advisory (locks)
-    failover           restorable  claims  catalog_copies
+    between sessions   channels (LISTEN, NOTIFY)  advisory (locks)  process_ids
 """

@@ -36,9 +36,10 @@ async def summarize(instance: Instance, database: str, table: Table, sample: Sam
 
 
 async def _evaluate(session: Session, table: Table, analysis: Analysis) -> None:
+    session.settings.set("lock_timeout", "1", local=False)
     session.begin_statement("ANALYZE")
     ddl = Ddl(begin_ddl(session))
-    ddl.transaction.read_only, ddl.transaction.lock_timeout_ms = True, 1
+    ddl.transaction.read_only = True
     try:
         async with asyncio.timeout(EXPRESSIONS_SECONDS):
             await run_preemptible(add_computed_indexes, ddl, table, analysis)

@@ -1,6 +1,6 @@
 """LISTEN and NOTIFY: who listens to what, what transactions are about to send, and what sessions are still to be told.
 
-All of it is in the memory of the leader term: a listener whose node fails loses its connection, and listens again.
+All of it is in the memory of the session's process; `cluster.notifications` joins the processes.
 What a transaction sends goes out once it is committed for good, in the order in which commits are answered; what it
 listens to counts from then on. Each session has an inbox, which its connection empties between transactions (`delivery`
 of the protocol). Nobody waits for a listener: one whose inbox is full is ended.
@@ -10,9 +10,10 @@ Source: PostgreSQL 15, NOTIFY, LISTEN; src/backend/commands/async.c.
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from shardforge.errors import QueryError, unsupported
 
@@ -26,6 +27,9 @@ INBOX_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size of a session's inbox: room for the largest transaction's notifications, and as much again."""
 _OVERHEAD_BYTES: Final = 64
 """The cost of a notification beside its texts."""
+
+Deliveries: TypeAlias = list[asyncio.Future[None]]
+"""Each future is done when another process has what it was sent."""
 
 
 class Notification(NamedTuple):
@@ -88,18 +92,22 @@ class Receiver(Protocol):
         ...
 
     def end(self, error: QueryError) -> None:
-        """The inbox is full: end the connection."""
+        """End the connection, because it cannot be told everything."""
         ...
 
 
 class Channels:
-    """The listeners of a leader term."""
+    """The listeners of one instance."""
 
     def __init__(self) -> None:
         self._listeners: dict[tuple[str, str], dict[SessionChannels, None]] = {}
+        self.undecided = 0
+        """How many commits with notifications are not decided yet, though their sessions have gone on."""
 
     def add(self, listener: SessionChannels, database: str, channel: str) -> None:
         """A session listens to a channel of its database."""
+        if (database, channel) not in self._listeners:
+            self.announce(database, channel, on=True)
         self._listeners.setdefault((database, channel), {})[listener] = None
 
     def remove(self, listener: SessionChannels, database: str, channel: str) -> None:
@@ -108,8 +116,19 @@ class Channels:
         del listeners[listener]
         if not listeners:
             del self._listeners[database, channel]
+            self.announce(database, channel, on=False)
 
-    def publish(self, database: str, sent: Sent) -> None:
+    def announce(self, database: str, channel: str, *, on: bool) -> None:
+        """Tell other processes, if there are any, that a channel has its first listener here or has lost its last."""
+
+    def announced(self) -> Deliveries:
+        """The deliveries after which all processes know the channels of this one."""
+        return []
+
+    async def close(self) -> None:
+        """The instance ends, after its sessions."""
+
+    def publish(self, database: str, sent: Sent) -> Deliveries:
         """Put the notifications of a committed transaction into their listeners' inboxes."""
         told: defaultdict[SessionChannels, dict[str, int]] = defaultdict(dict)
         for channel, size in sent.bytes_of.items():
@@ -117,6 +136,7 @@ class Channels:
                 told[listener][channel] = size
         for listener, bytes_of in told.items():
             listener.receive(_Unread(iter(sent.notifications), bytes_of))
+        return []
 
     def usage(self) -> float:
         """How full the fullest inbox is, from 0 to 1."""
@@ -143,11 +163,10 @@ class SessionChannels:
         self._changes: list[tuple[str, bool]] = []
         """(channel, listen or not), "" for all: to be carried out at commit."""
         self._sent = Sent()
-
-    @property
-    def wanted(self) -> bool:
-        """Whether the session listens, or does once its transaction has committed."""
-        return bool(self.listening) or any(on for _, on in self._changes)
+        self.deliveries: Deliveries = []
+        """COMMIT is answered after these."""
+        self.relies = False
+        """Whether a LISTEN was answered, so that the client counts on missing nothing."""
 
     def speak(self) -> None:
         """Let the client hear of the session's notices soon, not only at the end of the statement."""
@@ -199,10 +218,17 @@ class SessionChannels:
         del self._changes[changes:]
         self._sent.cut(sent)
 
-    def leave_behind(self) -> Callable[[], None]:
-        """Take what the transaction sends, whose commit is not decided yet; to be called when it is committed."""
+    def leave_behind(self) -> Callable[[bool], None]:
+        """Take what the transaction sends, whose commit is not decided yet. Tell the result whether it committed."""
         channels, database, sent = self._channels, self._database, self._take()
-        return lambda: channels.publish(database, sent)
+        channels.undecided += 1
+
+        def decided(committed: bool) -> None:
+            channels.undecided -= 1
+            if committed:
+                channels.publish(database, sent)
+
+        return decided
 
     def _take(self) -> Sent:
         sent, self._sent = self._sent, Sent()
@@ -216,7 +242,22 @@ class SessionChannels:
         if committed:
             for channel, on in changes:
                 self._carry_out(channel, on=on)
-            self._channels.publish(self._database, sent)
+            self.deliveries = self._channels.publish(self._database, sent)
+            if any(on for _, on in changes):
+                self.deliveries += self._channels.announced()
+            if not self.deliveries:
+                self.relies = bool(self.listening)
+
+    async def delivered(self) -> None:
+        """Return when the other processes have the commit's notifications, and know its new channels.
+
+        The messages go on after a cancellation.
+        """
+        deliveries, self.deliveries = self.deliveries, []
+        try:
+            await asyncio.wait(deliveries)
+        finally:
+            self.relies = bool(self.listening)
 
     def _carry_out(self, channel: str, *, on: bool) -> None:
         channels, database = self._channels, self._database
@@ -241,8 +282,7 @@ class SessionChannels:
         if self.inbox_bytes <= INBOX_BYTES_MAX:
             self.receiver.wake()
             return
-        self.close()
-        self.receiver.end(
+        self.end(
             QueryError(
                 "terminating connection because it has not received its notifications",
                 "54000",
@@ -250,6 +290,12 @@ class SessionChannels:
                 hint="Read what the server sends, and keep a listening session's transactions short.",
             )
         )
+
+    def end(self, error: QueryError) -> None:
+        """End the session, which listens."""
+        assert self.receiver is not None, "who listens has a connection"
+        self.close()
+        self.receiver.end(error)
 
     def take(self, bytes_max: int = INBOX_BYTES_MAX) -> Sequence[Notification]:
         """The oldest of what is to be told, out of the inbox: one at least, if there is any."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,28 +18,23 @@ from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.routines.calls import Bodies
-from shardforge.sql.session.catalog_copies import Copies
 from shardforge.sql.session.channels import Channels
-from shardforge.sql.session.claims import Claims
-from shardforge.sql.session.gateway_work import GatewayWork
+from shardforge.sql.session.cluster.advisory_client import AdvisoryClient
 from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.process import Process
+from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.telemetry import Telemetry
-from shardforge.txn.locks import LockTable
+from shardforge.txn.deadlock import DeadlockSearch
+from shardforge.txn.membership import Membership
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
     from shardforge.sql.session.plan_cache.prepared import Prepared
     from shardforge.sql.session.plan_cache.templates import Form
     from shardforge.sql.statistics.renewal import Renewer
-    from shardforge.txn.following import FollowerStore
-    from shardforge.txn.standby import StandbyStore
+    from shardforge.txn.past.store import PastStore
     from shardforge.txn.store import Store
-
-FOLLOWER_PROCESS_IDS = 0x4000_0000
-"""Where numbers of sessions that read the past begin: the leading node's stay below, and the temporary tables of its
-sessions are in the catalog that is read."""
 
 PlanKey = tuple[object, ...]
 
@@ -100,10 +95,10 @@ class PlanCache:
 
 @dataclass(slots=True)
 class Instance:
-    """One node's SQL side. `cancel` is called by sessions for pg_cancel_backend and pg_terminate_backend."""
+    """One node's SQL side."""
 
     config: Config
-    store: Store | StandbyStore | FollowerStore
+    store: Store | PastStore
     catalog: CatalogStore
     clock: Clock
     telemetry: Telemetry
@@ -119,20 +114,20 @@ class Instance:
     """How many entries about relations were left when `leftovers` were last removed."""
     spill: SpillSpace = field(default_factory=SpillSpace)
     """Disk space for statements that need more memory than they may have."""
-    advisory: LockTable = field(default_factory=lambda: LockTable(in_turn=True))
-    """The advisory locks of sessions, by `advisory.Tag`."""
+    advisory: AdvisoryClient = field(default_factory=AdvisoryClient)
+    membership: Membership | None = None
+    """The way to the sessions of other processes (`cluster.sharing`)."""
+    deadlocks: DeadlockSearch | None = None
     set_log_level: Callable[[str], None] = lambda level: None
     started_us: int = 0
     """When the node started, in microseconds since 1970."""
     interrupt_session: Callable[[Process, bool], bool] = lambda session, terminate: False
     """Set by the server: cancel a session's statement, or end the session."""
-    standby: int = 0
-    """The time as of which everything is read, on a node that nobody leads; 0: this node leads."""
-    standby_us: int = 0
-    """A moment of the monotonic clock: what was committed before it is in that state."""
-    follower: FollowerStore | None = None
-    """The store, where it reads at closed timestamps beside another node that serves."""
-    next_process_id: int = 1
+    follower: PastStore | None = None
+    """The store, where it reads at closed timestamps."""
+    standby: bool = False
+    """Whether it does so because this node reaches no majority, whatever its sessions have asked for."""
+    process_ids: ProcessIds = field(default_factory=ProcessIds)
     columnar: ColumnarQueries | None = None
     """The engine that answers large queries."""
     vectors: VectorIndexes | None = None
@@ -141,73 +136,37 @@ class Instance:
     """The worker processes for bulk work."""
     renewer: Renewer | None = None
     """The background work on statistics."""
-    copies: Copies = field(default_factory=Copies)
-    """The copies of the catalog on other nodes."""
-    ask_gateways: Callable[[], Awaitable[list[GatewayWork]]] | None = None
-    """Asks all nodes what they have run themselves. A node that does not answer is left out."""
     ends_awaited: list[asyncio.Future[None]] = field(default_factory=list)
     """The futures of those who wait for a session to end."""
-    announcements: set[asyncio.Task[None]] = field(default_factory=set)
-    """The tasks that tell other nodes that the catalog has changed."""
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     """The tasks that clean up after sessions that have ended."""
-    claims: Claims = field(default_factory=Claims)
-    """The claims of sessions that an earlier leader term held."""
+
+    def __post_init__(self) -> None:
+        self.advisory.waits.transaction_of = self.transaction_of
 
     @property
     def reads_past(self) -> bool:
         """Whether nothing is written here, and what is read may be older than what was committed."""
-        return bool(self.standby) or self.follower is not None
+        return self.follower is not None
 
     def sizes(self, snapshot: CatalogSnapshot) -> Sizes:
         """How many bytes things take."""
         return Sizes(self.store, self.catalog, snapshot)
 
-    def interrupt(self, process_id: int, *, terminate: bool) -> bool:
-        """Cancel what a session runs, or end it; False when there is no such session."""
+    def transaction_of(self, process_id: int) -> TxnId | None:
+        """The open transaction of a session."""
         session = self.sessions.get(process_id)
-        return session is not None and self.interrupt_session(session, terminate)
+        transaction = None if session is None else session.open_transaction
+        return None if transaction is None else transaction.id
 
-    def blocking_pids(self, process_id: int) -> list[int]:
-        """The sessions that one waits for: they hold a lock that it wants, or have asked for it before."""
-        session = self.sessions.get(process_id)
-        if session is None:
-            return []
-        owners = self.catalog.locks.blockers(session.lock_owner)
-        found = {other.process_id for other in self.sessions.values() if other.lock_owner in owners}
-        transaction = session.open_transaction
-        if transaction is not None:
-            pids = self.process_ids()
-            for blocker in self.store.coordinator.waits.blockers(transaction.id, every=True):
-                found.add(-blocker if blocker < 0 else pids.get(blocker, 0))  # 0: no session is left
-        return sorted(found)
-
-    def process_ids(self) -> dict[TxnId, int]:
+    def transaction_owners(self) -> dict[int, int]:
         """The session of each open transaction."""
-        found: dict[TxnId, int] = {}
+        found: dict[int, int] = {}
         for session in self.sessions.values():
             transaction = session.open_transaction
             if transaction is not None:
                 found[transaction.id] = session.process_id
         return found
-
-    def publish(self, changed: CatalogSnapshot) -> None:
-        """Make a committed session's definitions everybody's, and tell nodes with copies of the catalog."""
-        self.catalog.publish(changed)
-        if self.renewer is not None:
-            self.renewer.published(changed)
-        if self.vectors is not None:
-            self.vectors.catalog_changed()
-        if self.copies:
-            work = self.copies.announce(self.catalog.term, self.catalog.position)
-            task = asyncio.create_task(work, name="definitions")
-            self.announcements.add(task)
-            task.add_done_callback(self.announcements.discard)
-
-    def announce_statistics(self) -> None:
-        """Tell nodes with copies of the catalog that there are new statistics. Nobody waits for that."""
-        if self.copies:
-            self.spawn(self.copies.suggest(self.catalog.term, self.catalog.position))
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Do something that no session waits for."""
@@ -217,9 +176,11 @@ class Instance:
 
     async def end(self) -> None:
         """Give up what is still being done; the sessions have ended before."""
-        for task in (left := [*self.tasks, *self.announcements]):
+        for task in (left := list(self.tasks)):
             task.cancel()
         await asyncio.gather(*left, return_exceptions=True)
+        await self.channels.close()
+        await self.advisory.close()
         if self.columnar is not None:
             await self.columnar.close()
         if self.vectors is not None:
@@ -235,13 +196,13 @@ class Instance:
         if database is not None:
             session.settings.force("lc_ctype", database.ctype)
         self.sessions[session.process_id] = session
-        self.telemetry.connections += 1
+        self.telemetry.count_connections(1)
 
     def remove(self, session: Process) -> None:
         """A session has ended."""
         if self.sessions.get(session.process_id) is session:
             del self.sessions[session.process_id]
-            self.telemetry.connections -= 1
+            self.telemetry.count_connections(-1)
             waiting, self.ends_awaited = self.ends_awaited, []
             for waiter in waiting:
                 if not waiter.done():
@@ -252,11 +213,3 @@ class Instance:
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ends_awaited.append(ended)
         await asyncio.wait({ended}, timeout=seconds)
-
-    def take_process_id(self) -> int:
-        """A number for a new session, not in use."""
-        while self.next_process_id in self.sessions or self.next_process_id in self.claims.numbers:
-            self.next_process_id = self.next_process_id % 0x7FFFFFFF + 1
-        number = self.next_process_id
-        self.next_process_id = number % 0x7FFFFFFF + 1
-        return number

@@ -26,7 +26,7 @@ from shardforge.sql.catalog.large_objects import (
 )
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import PG_TOAST, Change
-from shardforge.sql.catalog.store import write_changes
+from shardforge.sql.catalog.stored_rows import write_changes
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.ddl import remove_large_object_comment
 from shardforge.sql.execute.large_objects import LargeObjectStore
@@ -103,8 +103,7 @@ class LargeObjects:
             except BaseException:
                 await transaction.rollback()
                 raise
-            await transaction.commit()
-            session.instance.publish(catalog.current(session.database).with_changes(changes))
+            await catalog.publisher.commit(transaction, changes)
         finally:
             catalog.locks.release_all(owner)
 

@@ -23,7 +23,8 @@ SPARE: Final = 2_000
 def forget_leftovers(instance: Instance) -> None:
     """Remove the entries, if it is time. It yields."""
     catalog = instance.catalog
-    memories: list[dict[int, Any]] = [instance.usage.counts, catalog.redefined, *catalog.sequences.memories()]
+    memories: list[dict[int, Any]] = [instance.usage.counts, catalog.redefined, catalog.row_numbers.blocks]
+    memories += catalog.sequences.memories()
     if sum(map(len, memories)) < 2 * instance.remembered + SPARE:
         return
     known = [list(memory) for memory in memories]  # what is made from now on is in none of the snapshots

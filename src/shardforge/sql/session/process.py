@@ -43,6 +43,8 @@ class Process:
         self.status, self.state, self.query = "I", "idle", ""
         self.started_us = self.state_us = now_us
         self.statement_us = self.transaction_us = now_us
+        self.numbered_us = self.number = 0
+        """The beginning of the last transaction that was asked for its number, and that number."""
         self.lock_owner = LockOwner(process_id)
         """The transaction's table locks."""
         self.advisory_holds: dict[bytes, AdvisoryHold] = {}

@@ -20,6 +20,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import preemptible, takes_long
 from shardforge.sql.bind.environment import Variables
+from shardforge.sql.catalog.sharing.journal import Publication
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import Executable
 from shardforge.sql.execute.reshaping import run_undescribed
@@ -68,7 +69,15 @@ class Session(SessionState):
         process_id: int = 0,
     ) -> None:
         settings = settings or Settings({"session_authorization": user})
-        super().__init__(instance, process_id or instance.take_process_id(), user, database, secret, client, settings)
+        super().__init__(
+            instance,
+            process_id or instance.process_ids.take(instance.sessions),
+            user,
+            database,
+            secret,
+            client,
+            settings,
+        )
         self.runner = self
         self.routines = Routines(self, instance.bodies, cursor_over)
         self.advisory = SessionLocks(self)
@@ -139,35 +148,31 @@ class Session(SessionState):
             await self.rollback()
             return False
         transaction, self._transaction = self._transaction, None
-        catalog, redefines = self.instance.catalog, self.overlay is not None
-        catalog.changing += redefines
+        logged: Publication | None = None
         failure: BaseException | None = None
         try:
-            try:
-                if not self.commits_plainly and not await preemptible(on_commit.before_commit(self, transaction)):
-                    await self._ended(committed=False)
-                    return True
-                if transaction is not None:
-                    if self.gateway is not None and transaction.has_written:
-                        await self.gateway.permit(transaction)
-                    await commit.decide(self.instance, transaction)
-                    if self.overlay is not None:
-                        self.instance.publish(self.overlay)
-                        self.overlay = None
-            except BaseException as error:  # noqa: BLE001 - it is raised again
-                failure = error
-            if transaction is not None and transaction.undecided:  # or it is answered before a majority has it
-                commit.finish_in_background(self, transaction, self._drop_temporary)
-            if failure is not None:
-                if transaction is not None:
-                    await transaction.rollback()
+            if not self.commits_plainly and not await preemptible(on_commit.before_commit(self, transaction)):
                 await self._ended(committed=False)
-                raise failure
-        finally:
-            catalog.changing -= redefines
+                return True
+            if transaction is not None:
+                if self.overlay is not None:
+                    logged = await self.instance.catalog.publisher.log(transaction, self.overlay)
+                await commit.decide(self.instance, transaction)
+        except BaseException as error:  # noqa: BLE001 - it is raised again
+            failure = error
+        if transaction is not None and transaction.undecided:  # or it is answered before a majority has it
+            commit.finish_in_background(self, transaction, logged, self.advisory, self._drop_temporary)
+        if failure is not None:
+            if transaction is not None:
+                await transaction.rollback()
+            await self._ended(committed=False)
+            raise failure
+        announcement = None
         if transaction is not None:
             self.instance.telemetry.committed(self.database)
-        await commit.conclude(self.instance, self._ended)
+            if logged is not None and not transaction.undecided:
+                announcement = commit.publish(self, transaction, logged)
+        await commit.conclude(announcement, self._ended)
         return True
 
     async def rollback(self) -> None:
@@ -181,10 +186,9 @@ class Session(SessionState):
     async def _ended(self, *, committed: bool) -> None:
         self.status = "I"
         self.overlay = None
+        self.numbered_us = 0
         self.savepoints.clear()
         self._unlock()
-        if self.gateway is not None:
-            self.draws.end_replay()
         if self.channels.changed:
             self.channels.transaction_ended(committed=committed)
         if self.past is not None:
@@ -198,6 +202,10 @@ class Session(SessionState):
         self.advisory.journal.clear()
         if self.cursors:
             await end_cursors(self.cursors, committed=committed)
+        if self.channels.deliveries:
+            await self.channels.delivered()
+        if self.lock_owner.releasing is not None or self.sequences.spares.by_storage:
+            await commit.given_back(self)
 
     def _unlock(self) -> None:
         """Give back the tables that the transaction has locked, and close its large objects."""
@@ -228,6 +236,7 @@ class Session(SessionState):
             self.instance.telemetry.rolled_back(self.database)
         self._unlock()
         await self.advisory.rollback_to(0)
+        await commit.given_back(self)
 
     # ------------------------------------------------------------ running
 
@@ -235,7 +244,7 @@ class Session(SessionState):
         """Note the statement's start, for now() and for pg_stat_activity."""
         self.statement_us = self.state_us = self.instance.clock.wall_us()
         if self.status == "I" and self._transaction is None:
-            self.transaction_us = self.draws.began_us or self.statement_us
+            self.transaction_us = self.statement_us
         self.query = text
         self.state = "active"
         if self.past is not None:
@@ -318,8 +327,11 @@ class Session(SessionState):
         context = self.context_for(prepared)
         short = executable.short
         if short is not None and short.reads_one_key and self.past is None and self._reads_newest():
-            rows = await short.read_latest(context, params)
-            return Outcome("SELECT", prepared.columns, rows=rows)
+            try:
+                if self._lock_tables_now(prepared):  # DDL could commit while the shard's answer is on its way
+                    return Outcome("SELECT", prepared.columns, rows=await short.read_latest(context, params))
+            finally:
+                self._unlock()
         past = self.past
         if past is not None:
             past.check(prepared)

@@ -6,18 +6,19 @@ a `SessionState` where they need more than a few plain arguments. They call back
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Any
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError
+from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog.privileges import Access
-from shardforge.sql.catalog.sequences import SequenceState, SequenceStore
+from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.draws import Draws
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session.channels import SessionChannels
+from shardforge.sql.session.cluster.backends import Backends
 from shardforge.sql.session.cursors import Cursor
 from shardforge.sql.session.gaps import GapNotices
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
@@ -31,21 +32,6 @@ from shardforge.sql.session.transaction import as_of
 from shardforge.sql.session.transaction.sequence_use import SequenceUse
 from shardforge.sql.session.transaction.stale_reads import Past
 from shardforge.txn.coordinator import Coordinator, Transaction
-
-
-class SessionGateway(Protocol):
-    """The node that the client is connected to, where another node holds its session.
-
-    It keeps the client's prepared statements, and replays the client's transaction when this node is lost.
-    """
-
-    async def permit(self, transaction: Transaction) -> None:
-        """Return when the transaction may commit. Until then the gateway may replay it without asking anybody."""
-        ...
-
-    def forget(self, name: str | None) -> bool:
-        """A statement is deallocated; None: all are. Whether the gateway has one of that name."""
-        ...
 
 
 class SessionState(Process):
@@ -68,16 +54,10 @@ class SessionState(Process):
         super().__init__(process_id, user, database, secret, client, settings, instance.clock.wall_us())
         self.instance = instance
         self.coordinator: Coordinator = instance.store.coordinator
-        self.numbers: SequenceStore = instance.catalog.sequences
-        self.leader_process_id = process_id
-        """Names the temporary schema. A client keeps its first number, whichever a later leader gives its session."""
         self.prepared: dict[str, Prepared] = {}
         self.cursors: dict[str, Cursor] = {}
         self.notices: list[tuple[str, DatabaseError]] = []
-        self.numbered_us = 0
-        """When the last transaction began that was asked for its number."""
-        self.gateway: SessionGateway | None = None
-        self.draws = Draws()
+        self.backends = Backends(instance)
         self._modes = settings.modes
         """The settings that the transaction began with."""
         self._context: ExecContext | None = None
@@ -85,14 +65,12 @@ class SessionState(Process):
         self._functions_for: Names | None = None
         self._known_names: Names | None = None
         self.past = Past(instance, settings, self._current_catalog) if instance.reads_past else None
-        """Its stale reads, on a node that does not serve."""
-        self.sequences = SequenceState(
-            settings, self.draws, SequenceUse(self, instance.catalog.locks, self._current_catalog)
-        )
+        """Its stale reads, if its instance is for those."""
+        self.sequences = SequenceState(settings, SequenceUse(self, instance.catalog.locks, self._current_catalog))
         self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
         self._gaps = GapNotices(instance, settings, self._current_catalog, self.notice)
         settings.catalog_now = self.catalog_functions
-        settings.follows = instance.follower is not None
+        settings.follows = instance.reads_past and not instance.standby
 
     # ------------------------------------------------------------ catalog
 
@@ -120,7 +98,7 @@ class SessionState(Process):
         """The present scope of names; the same object as long as the scope is the same."""
         catalog, known = self.catalog, self._known_names
         if known is None or known.catalog is not catalog or known.settings_version != self.settings.version:
-            known = self._known_names = names_of(catalog, self.settings, self.leader_process_id)
+            known = self._known_names = names_of(catalog, self.settings, self.process_id)
         return known
 
     def where(self) -> tuple[object, ...]:
@@ -171,13 +149,12 @@ class SessionState(Process):
                 session=self.runner,
                 clock=self.instance.clock,
                 random=self.instance.random,
-                draws=self.draws,
             )
             context = self._context = ExecContext(
                 session=self.runner,
                 coordinator=self.coordinator,
                 eval=evaluation,
-                row_numbers=self.numbers,
+                row_numbers=self.instance.catalog.row_numbers,
                 work_memory=self.instance.config.sql.work_memory,
             )
         settings, known = self.settings, context.eval
@@ -200,7 +177,9 @@ class SessionState(Process):
         if known is None or self._functions_for is not names:
             self._functions_for = names
             if known is None or known.snapshot is not names.catalog or known.search_path != names.path:
-                known = CatalogFunctions(names.catalog, names.path, self.settings, (self.numbers, self.sequences))
+                known = CatalogFunctions(
+                    names.catalog, names.path, self.settings, (self.instance.catalog.sequences, self.sequences)
+                )
                 self._catalog_functions = known
             known.access = names.access
         return known
@@ -223,7 +202,13 @@ class SessionState(Process):
             self._transaction = self._begin()
         elif self.settings.modes != self._modes:
             raise TransactionError(f"the isolation level and {as_of.NAME} must be set before any query", "25001")
+        self._transaction.lock_timeout_ms = self.settings.lock_timeout_ms
         return self._transaction
+
+    def unique_us(self) -> int:
+        """A time since 2000 above all that any process has had. A session that reads the past has only its clock."""
+        now = self.transaction_us if self.instance.reads_past else wait_here(self.coordinator.oracle.next())
+        return now - UNIX_EPOCH_TO_2000_US
 
     def take_back(self, transaction: Transaction | None) -> None:
         """Statements run in this transaction again, which is about to commit; None: that is over."""
@@ -238,7 +223,7 @@ class SessionState(Process):
             )
         else:
             transaction = coordinator.begin(settings.isolation_level, read_only=self.read_only)
-        transaction.lock_timeout_ms = settings.lock_timeout_ms
+        transaction.began_us = self.lock_owner.began_us = self.transaction_us
         if settings.skip_damaged:
             self._gaps.pass_over(transaction)
         self.lock_owner.transaction = transaction.id
@@ -247,7 +232,7 @@ class SessionState(Process):
     def begin_block(self) -> None:
         """BEGIN: the block starts; what ran before it in the same implicit transaction joins it."""
         if self._transaction is None:
-            self.transaction_us = self.draws.began_us or self.statement_us
+            self.transaction_us = self.statement_us
         self.status = "T"
 
     @property

@@ -1,21 +1,24 @@
 """A session's temporary objects: they are in a schema of its own, and go with it.
 
-Sessions do not wait for that: whoever has left is gone at once. What the sessions of an earlier leader term have left
-is dropped after the roll call, unless they have claimed it (`claims`).
+Sessions do not wait for that: whoever has left is gone at once. The controller drops what the sessions of a dead
+process have left.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
 from shardforge.errors import DatabaseError
+from shardforge.ids import META_SHARD
 from shardforge.scheduler.yielding import preemptible
-from shardforge.sql.catalog.descriptors import SUPERUSER
+from shardforge.sql.catalog.descriptors import SUPERUSER, Schema
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
+from shardforge.txn.store import Store
 
 TRIES: Final = 10
 PAUSE_SECONDS: Final = 1.0
@@ -59,16 +62,49 @@ async def discard(session: SessionState, execute: Callable[[str], Awaitable[obje
 def drop_in_background(session: SessionState, new_session: Callable[..., Dropper]) -> None:
     """Have a new session drop the temporary objects of a session that has ended."""
     name = schema_of(session)
-    if name and not session.instance.claims.ended:
-        session.instance.spawn(drop_left(session.instance, new_session, session.database, name))
+    if name:
+        session.instance.process_ids.reserved.add(session.process_id)
+        session.instance.spawn(_drop_own(session, new_session, name))
 
 
-async def drop_left(instance: Instance, new_session: Callable[..., Dropper], database: str, name: str) -> None:
-    """Drop the schema of a session that has ended, in a new session of its owner, the first superuser."""
+async def _drop_own(session: SessionState, new_session: Callable[..., Dropper], name: str) -> None:
+    if await _drop(session.instance, new_session, session.database, name):
+        session.instance.process_ids.reserved.discard(session.process_id)
+
+
+def look_after_orphans(instance: Instance, store: Store, new_session: Callable[..., Dropper]) -> None:
+    """Keep new sessions from the temporary schemas of dead processes, and drop these while this is the controller."""
+    peers, died = instance.catalog.peers, asyncio.Event()
+    instance.process_ids.reserved.update(schema.temporary_session for _, schema in _all_schemas(instance))
+    peers.on_death.append(lambda _start: died.set())
+
+    async def drop_orphans() -> None:
+        for database, schema in _all_schemas(instance):
+            if not await peers.is_alive(schema.temporary_start) and META_SHARD not in store.coordinator.frozen:
+                await _drop(instance, new_session, database, schema.name)
+
+    async def watch() -> None:
+        while True:
+            died.clear()
+            await peers.persist(drop_orphans)
+            await died.wait()
+
+    store.while_controller(watch)
+
+
+def _all_schemas(instance: Instance) -> list[tuple[str, Schema]]:
+    """The temporary schemas of all processes, each with its database."""
+    catalog = instance.catalog
+    names = [database.name for database in catalog.databases()]
+    return [(name, schema) for name in names for schema in catalog.current(name).schemas() if schema.temporary_session]
+
+
+async def _drop(instance: Instance, new_session: Callable[..., Dropper], database: str, name: str) -> bool:
+    """Drop the schema of an ended session, in a new session of its owner, the first superuser; False: it stays."""
     failure: DatabaseError | None = None
     for _ in range(TRIES):
         if instance.catalog.database_named(database) is None:
-            return  # it is gone, with all that was in it
+            return True  # it is gone, with all that was in it
         owner = instance.catalog.current(database).role_by_id(SUPERUSER)
         assert owner is not None, "the first role cannot be dropped"
         session = new_session(instance, user=owner.name, database=database)
@@ -77,10 +113,11 @@ async def drop_left(instance: Instance, new_session: Callable[..., Dropper], dat
         except DatabaseError as error:
             failure = error
         else:
-            return
+            return True
         finally:
             await session.close()
-        if instance.claims.ended:
-            return  # a commit that is cancelled ends with 40003; the next leader drops what is left
+            if (task := asyncio.current_task()) is not None and task.cancelling():
+                raise asyncio.CancelledError  # a commit answers its cancellation with its outcome
         await instance.clock.sleep(PAUSE_SECONDS)
     log.warning("the temporary tables of a session that has ended stay for now: %s", failure)
+    return False

@@ -6,8 +6,9 @@
     analysis     makes a table's statistics from a sample
     landmarks    finds keys that show where rows are crowded
     changes      counts the committed changes of each table
+    reports      brings these counts to the controller
     differences  decides when a table is sampled again, and whether the result is worth storing
-    renewal      does all that in the background of the leading node
+    renewal      does all that in the background of the controller
 
 `ddl.maintenance` carries out ANALYZE, and `virtual.column_statistics` shows the result as `pg_stats`.
 

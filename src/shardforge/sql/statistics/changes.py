@@ -1,12 +1,13 @@
-"""How many rows of each table were changed since the leader term began, counted from the keys of commits.
+"""How many rows of each table were changed, counted from the keys of commits at their shards' leaders.
 
-Statements cannot do the counting: some run at gateways, some are rolled back, and a sample that is taken before their
-commit does not see their rows.
+Statements cannot do the counting: some are rolled back, and a sample that is taken before their commit does not see
+their rows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from shardforge.ids import INFINITY, Timestamp
@@ -45,11 +46,14 @@ class Tally:
 
 
 class ChangeCounts:
-    """A `CommitListener` with a tally for each table, by its number in keys."""
+    """A listener for commits with a tally for each table, by its number in keys."""
 
     def __init__(self, on_alarm: Callable[[int], None]) -> None:
         self.on_alarm = on_alarm
         self.tallies: dict[int, Tally] = {}
+        self.begun = asyncio.Event()
+        """Set when a tally is made."""
+        self.commits = 0
         self.colocated: dict[int, tuple[bytes, Callable[[bytes], bool]]] = {}
         """For each colocated table: bytes that its keys contain, and the test that makes sure."""
 
@@ -58,6 +62,7 @@ class ChangeCounts:
         found = self.tallies.get(number)
         if found is None:
             found = self.tallies[number] = Tally()
+            self.begun.set()
         return found
 
     def add_colocated(self, number: int, owns: Callable[[bytes], bool]) -> None:
@@ -71,6 +76,7 @@ class ChangeCounts:
 
     def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
         """The keys are committed."""
+        self.commits += 1
         for key in keys:
             kind = key[0]
             if kind == _RANGE and key[5:9] == _PRIMARY:
@@ -87,11 +93,20 @@ class ChangeCounts:
                 tally.alarm = INFINITY
                 self.on_alarm(number)
 
+    def add(self, number: int, count: int, landmarks: Sequence[bytes]) -> None:
+        """Count changes that another process has seen, among which these keys lie evenly."""
+        tally = self.of(number)
+        for place, key in enumerate(landmarks):
+            before, after = (tally.count + count * edge // len(landmarks) for edge in (place, place + 1))
+            if before // tally.stride < after // tally.stride:
+                tally.mark(key)
+        tally.count += count
+        if tally.count >= tally.alarm:
+            tally.alarm = INFINITY
+            self.on_alarm(number)
+
     def _colocated_number(self, key: bytes) -> int:
         for number, (place, owns) in self.colocated.items():
             if place in key and owns(key):
                 return number
         return 0
-
-    def doubt(self, timestamp: Timestamp) -> None:
-        """A commit whose outcome is unknown is not counted."""

@@ -1,6 +1,6 @@
-"""Renews statistics in the background of the leading node.
+"""Renews statistics in the background of the controller. The renewers of other processes only count changes.
 
-A table becomes a candidate when the leader term begins, when DDL changes it, and when enough of its rows have changed.
+A table becomes a candidate when a controller begins, when DDL changes it, and when enough of its rows have changed.
 Without candidates the renewer waits for an event.
 
 Invariants: it takes no table lock and waits for no row lock, so no statement waits for it longer than for one commit.
@@ -15,18 +15,19 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD
-from shardforge.ports import Blocking, Clock
-from shardforge.scheduler.cleanup import followed_by
+from shardforge.ports import Clock
+from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import each, preemptible, yield_point
+from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.sharing.journal import Publication
 from shardforge.sql.catalog.statistics import Renewals, TablePlace, TableStatistics, encode_statistics, statistics_key
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.statistics.changes import ChangeCounts, Tally
@@ -40,9 +41,9 @@ from shardforge.sql.statistics.differences import (
     is_renewed,
 )
 from shardforge.sql.statistics.landmarks import landmarks_in_files
+from shardforge.sql.statistics.reports import Reports
 from shardforge.sql.statistics.sampling import Sample, Sampler
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
-from shardforge.txn.internal import transact
 from shardforge.txn.store import Store
 
 ROUND_SECONDS: Final = 0.25
@@ -57,7 +58,7 @@ _STEADY_PAUSE: Final = 50
 """A table that has not doubled is left alone for so many times as long as its sample took."""
 _PAUSE_SECONDS_MAX: Final = 600.0
 _CHECK_ROWS: Final = 600
-"""The size of the sample that tells whether an earlier leader term has left changes behind."""
+"""The size of the sample that tells whether an earlier controller has left changes behind."""
 _CHECK_FACTOR: Final = 1.3
 _LOAD_ROWS: Final = 10_000
 _SPARE: Final = 1000
@@ -68,13 +69,27 @@ Summarize = Callable[[str, Table, Sample], Awaitable[TableStatistics]]
 """Makes the statistics of a table, in the database of that name, from a sample."""
 
 
+class TableActivity(NamedTuple):
+    """The changes of a table since its last sample, and its samples, as far as the present controller has seen them."""
+
+    changes: int = 0
+    analyses: int = 0
+    autoanalyses: int = 0
+    autoanalyzed_us: int = 0
+
+
+ACTIVITY: Final = Method("statistics.activity", NOTHING, dict[int, TableActivity])
+ANALYZING: Final = Method("statistics.analyzing", TablePlace, list[bytes])
+"""An ANALYZE of a table begins. Gives the landmarks of its changes."""
+
+
 @dataclass(slots=True)
 class _Watch:
     """The renewer's knowledge of one table's storage. Times are seconds of the monotonic clock."""
 
     number: int
     checked: bool
-    """Whether its tally has all changes since its statistics. An earlier leader term's tally is lost."""
+    """Whether its tally has all changes since its statistics. An earlier controller's tally is lost."""
     sampled: Table | None = None
     """The table as it was at the last sample."""
     rows: float = 0.0
@@ -92,14 +107,13 @@ class _Watch:
 
 
 class Renewer:
-    """The background work on statistics of one leader term."""
+    """The background work on statistics in one process."""
 
-    def __init__(self, store: Store, catalog: CatalogStore, clock: Clock, blocking: Blocking, *, enabled: bool) -> None:
+    def __init__(self, store: Store, catalog: CatalogStore, clock: Clock, *, enabled: bool) -> None:
         """`enabled`: whether it takes samples. In any case it counts changes and removes what has no table."""
         self._store = store
         self._catalog = catalog
         self._clock = clock
-        self._blocking = blocking
         self._enabled = enabled
         self._changes = ChangeCounts(self._on_alarm)
         self._watches: dict[TablePlace, _Watch] = {}
@@ -113,29 +127,49 @@ class Renewer:
         self._drift_seconds = SAMPLES_APART_SECONDS
         self._wanted = asyncio.Event()
         self.resting = asyncio.Event()
-        """Set while there is nothing to do."""
-        store.coordinator.feeds.append(self._changes)
+        """Set while the controller has nothing to do."""
+        self._reports = Reports(self._changes, store.membership, clock)
+        store.membership.answer(ACTIVITY, self._on_activity)
+        store.membership.answer(ANALYZING, self._on_analyzing)
+        catalog.listeners.append(self._published)
 
     # ---- what sessions ask and tell --------------------------------------------------------------
 
-    def tally(self, table: Table) -> Tally:
-        """The changes and samples of a table."""
-        return self._changes.tallies.get(storage_number(table)) or Tally()
+    def commits(self) -> int:
+        """How many commits this node's leaders have made."""
+        return self._changes.commits
+
+    async def activity(self) -> dict[int, TableActivity]:
+        """The whole cluster's changes and samples, by the tables' numbers in keys."""
+        return await self._store.membership.to_controller(ACTIVITY, None)
 
     async def sample_for_analyze(self, transaction: Transaction, database_id: int, table: Table) -> Sample:
         """The sample for an ANALYZE. The table's changes count from here on, if its transaction commits."""
-        watch = self._watches.get((database_id, table.id))
-        if watch is not None:
-            watch.offered = self.tally(table).count
-        return await Sampler(transaction, table).take(partial(self._landmarks, table))
+        changed = await self._store.membership.to_controller(ANALYZING, (database_id, table.id))
+        return await Sampler(transaction, table).take(partial(self._landmarks, table, changed))
 
-    def published(self, changed: CatalogSnapshot) -> None:
-        """A session has committed definitions, or the results of ANALYZE."""
-        for change in changed.changes:
+    async def _on_activity(self, _sender: int, _nothing: None) -> dict[int, TableActivity]:
+        await self._reports.collect()
+        return {
+            number: TableActivity(one.count - one.sampled, one.analyses, one.autoanalyses, one.autoanalyzed_us)
+            for number, one in self._changes.tallies.items()
+        }
+
+    async def _on_analyzing(self, _sender: int, place: TablePlace) -> list[bytes]:
+        await self._reports.collect()
+        watch = self._watches.get(place)
+        if watch is None:
+            return []
+        tally = self._changes.of(watch.number)
+        watch.offered = tally.count
+        return tally.landmarks
+
+    def _published(self, publication: Publication) -> None:
+        """Some process has committed definitions or statistics."""
+        for change in publication.changes:
             if change.kind == "relation":
                 self._follow((change.database_id, change.id))
-        for oid in changed.statistics.uncommitted:
-            place = changed.database.id, oid
+        for place in publication.statistics if publication.analyzed and self._reports.sums else ():
             self._unstored.pop(place, None)
             self._follow(place)
             if (watch := self._watches.get(place)) is not None:
@@ -156,7 +190,7 @@ class Renewer:
             del self._watches[place], self._places[watch.number]
             self._unstored.pop(place, None)
             watch = None
-        stored = self._catalog.statistics.get(place)
+        stored = self._catalog.statistics.get(place) if self._reports.sums else None
         if stored is not None and (table is None or table.storage_id != stored.storage_id):
             self._unstored.setdefault(place, None)
             self._wake()
@@ -166,7 +200,7 @@ class Renewer:
             watch = self._watches[place] = _Watch(storage_number(table), self._known(place, table) is None)
             self._places[watch.number] = place
             self._count_colocated(table)
-        if self._enabled and is_renewed(table):
+        if self._enabled and self._reports.sums and is_renewed(table):
             self._on_alarm(watch.number)
 
     def _count_colocated(self, table: Table) -> None:
@@ -195,20 +229,39 @@ class Renewer:
 
     # ---- rounds ----------------------------------------------------------------------------------
 
-    async def run(self, summarize: Summarize, announce: Callable[[], None], delay_seconds: float) -> None:
-        """Renew until cancelled, from a while on. `announce` tells other nodes of a publication."""
+    async def run(self, summarize: Summarize) -> None:
+        """Report changes, and renew whenever this process is the controller, until cancelled."""
+        self._store.services.leaders.listen(self._changes)
+        try:
+            await preemptible(self._follow_all())
+            self._store.while_controller(partial(self._control, summarize))
+            await self._reports.run()
+        finally:
+            self._store.services.leaders.unlisten(self._changes)
+
+    async def _control(self, summarize: Summarize) -> None:
         if META_SHARD in self._store.coordinator.frozen:
             return  # nothing can be stored, and tables may only seem to be gone
-        await preemptible(self._follow_all())
-        if delay_seconds and self._wanted.is_set():
-            await self._clock.sleep(delay_seconds)
+        self._reports.sums = True
+        self.resting.clear()
+        self._watches.clear()  # an earlier controller has had the changes since they were made
+        self._places.clear()
+        try:
+            await preemptible(self._follow_all())
+            await self._rounds(summarize)
+        finally:
+            self._reports.sums = False
+            for memory in (self._changes.tallies, self._candidates, self._unstored):
+                memory.clear()
+
+    async def _rounds(self, summarize: Summarize) -> None:
         while True:
             if not self._candidates and not self._unstored:
                 self._wanted.clear()
                 self.resting.set()
                 await self._wanted.wait()
             await self._clock.sleep(ROUND_SECONDS)
-            await preemptible(self._round(summarize, announce))
+            await preemptible(self._round(summarize))
 
     async def _follow_all(self) -> None:
         places = list(self._catalog.statistics)
@@ -217,7 +270,7 @@ class Renewer:
         for place in each(places):
             self._follow(place)
 
-    async def _round(self, summarize: Summarize, announce: Callable[[], None]) -> None:
+    async def _round(self, summarize: Summarize) -> None:
         owed, flushed = 0.0, self._now()
         for place in sorted(self._candidates, key=self._catalog.statistics.__contains__):
             yield_point()
@@ -225,12 +278,12 @@ class Renewer:
             await self._consider(place, summarize)
             owed += (self._now() - began) * (1.0 if place in self._catalog.statistics else _FIRST_PAUSE)
             if self._now() - flushed > SAMPLES_APART_SECONDS:
-                await self._flush(announce)
+                await self._flush()
                 flushed = self._now()
             if owed > ROUND_SECONDS:
                 await self._clock.sleep(owed)
                 owed = 0.0
-        await self._flush(announce)
+        await self._flush()
 
     async def _consider(self, place: TablePlace, summarize: Summarize) -> None:
         """Sample a candidate, or leave it for a later round, or let it wait for its alarm."""
@@ -290,8 +343,8 @@ class Renewer:
 
     # ---- samples ---------------------------------------------------------------------------------
 
-    async def _landmarks(self, table: Table) -> list[bytes]:
-        return [*await landmarks_in_files(self._store, self._blocking, table), *self.tally(table).landmarks]
+    async def _landmarks(self, table: Table, changed: list[bytes]) -> list[bytes]:
+        return [*await landmarks_in_files(self._store.access, table), *changed]
 
     async def _sampled(self, take: Callable[[Transaction], Awaitable[Sample]]) -> Sample:
         transaction = self._store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
@@ -304,7 +357,7 @@ class Renewer:
 
     async def _renew(self, place: TablePlace, table: Table, watch: _Watch, summarize: Summarize) -> None:
         tally, began, before = self._changes.of(watch.number), self._now(), self._catalog.statistics.get(place)
-        count, analyses, landmarks = tally.count, tally.analyses, partial(self._landmarks, table)
+        count, analyses, landmarks = tally.count, tally.analyses, partial(self._landmarks, table, tally.landmarks)
         sample = await self._sampled(lambda transaction: Sampler(transaction, table).take(landmarks))
         snapshot = self._catalog.snapshot_of(place[0])
         if snapshot is None:
@@ -336,7 +389,7 @@ class Renewer:
 
     # ---- storing ---------------------------------------------------------------------------------
 
-    async def _flush(self, announce: Callable[[], None]) -> None:
+    async def _flush(self) -> None:
         """Store and publish the new statistics together, if one is urgent or the last time is long enough ago."""
         waited = self._now() - self._stored_at
         if not self._unstored or not (self._urgent or waited >= self._drift_seconds):
@@ -345,22 +398,22 @@ class Renewer:
             calm = waited > 2 * self._drift_seconds + PATIENCE_SECONDS
             self._drift_seconds = SAMPLES_APART_SECONDS if calm else min(DRIFT_SECONDS_MAX, 2 * self._drift_seconds)
         self._urgent, self._stored_at = False, self._now()
+        transaction = self._store.coordinator.begin(Isolation.READ_COMMITTED)
         try:
-            written = await transact(self._store.coordinator, self._write)
+            written = await undone_by(self._write(transaction), transaction.rollback)
+            await self._catalog.publisher.commit(transaction, statistics=written)
         except DatabaseError as error:
             log.debug("statistics are not stored for now: %s", error)
             return
-        self._catalog.publish_statistics(written)
         for place in written:
             self._unstored.pop(place, None)
             self._follow(place)  # DDL may have come during the commit
-        if any(found is not None for found in written.values()):
-            announce()
 
     async def _write(self, transaction: Transaction) -> Renewals:
         """Write the statistics whose rows no ANALYZE has locked."""
         places = sorted(self._unstored)
         locks = await transaction.lock(list(map(statistics_key, places)), LockStrength.UPDATE, WaitPolicy.SKIP)
+        await self._catalog.catch_up()  # an ANALYZE that another process has committed takes its table off the list
         written: dict[TablePlace, TableStatistics | None] = {}
         for place, lock in zip(places, locks, strict=True):
             yield_point()

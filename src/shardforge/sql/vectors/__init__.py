@@ -1,6 +1,6 @@
-"""This package keeps the `hnsw` and `ivfflat` indexes, in the memory of the leading node.
+"""This package keeps the `hnsw` and `ivfflat` indexes, in the memory of each process that uses them.
 
-    indexes     the entry point: all vector indexes of a leader term, which follow the catalog
+    indexes     the entry point: the vector indexes of one process, which follow the catalog
     index       one index: the task that builds it and keeps it up, and the search
     definition  what the catalog says of an index, and how a stored row gives its vector
     changes     the keys of rows that commits have changed

@@ -6,33 +6,40 @@ Unlike a change feed it keeps no versions and waits for no commit, as it need no
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
+from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp
+from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.txn.subscription import Subscription
 
 UNREAD_MAX: Final = 40_000
 """Of more changed keys none is kept, and the table is scanned."""
 RECENT_MAX: Final = 20_000
 """Keys that are remembered for readers with older snapshots."""
+MARKED_MAX: Final = 5_000
+"""A query does without the index while more keys are being committed in one shard."""
 
 
 class ChangedKeys:
-    """A `CommitListener` for one table."""
+    """Follows one table. Close it."""
 
     def __init__(self, coordinator: Coordinator, space: IndexSpace) -> None:
-        self.spans = sorted(space.whole())
-        self.owns = space.owner()
         self.noted = asyncio.Event()
+        self._subscription = Subscription(coordinator, space, Timestamp(0), self._note, self.noted.set)
+        self.spans, self.owns = self._subscription.spans, self._subscription.owns
         self.lost = True
         """Whether changes may have been missed since the last scan began."""
-        self._coordinator = coordinator
-        self._starts = [start for start, _ in self.spans]
+        self._oracle = coordinator.oracle
+        self._pulling = asyncio.Lock()
+        self._pulled = Timestamp(0)
+        self._marked: list[bytes] | None = None
+        """The keys that were being committed at the last pull, perhaps up to its timestamp; None: too many."""
         self._unread: dict[bytes, Timestamp] = {}
         self._recent: deque[tuple[Timestamp, dict[bytes, Timestamp]]] = deque()
         """Keys with their last commits, by the timestamp at which they were read."""
@@ -42,16 +49,24 @@ class ChangedKeys:
         self._missed = Timestamp(0)
         """No commit that was missed is later."""
 
-    def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
-        """The keys are committed at the timestamp."""
-        mine = [key for key in keys if self._is_mine(key)]
-        if not mine:
-            return
+    def close(self) -> None:
+        """End the watches."""
+        self.doubt(INFINITY)
+        self._subscription.close()
+
+    async def pull(self, snapshot: Timestamp = INFINITY) -> None:
+        """Ask the leaders for changes, unless that was done since a snapshot. Queries that wait share one pull."""
+        async with self._pulling:
+            if self._pulled < snapshot and self._missed < INFINITY:
+                at = self._oracle.last if snapshot == INFINITY else max(snapshot, self._oracle.last)
+                self._marked, self._pulled = await self._subscription.pull(at, MARKED_MAX), at
+
+    def _note(self, hints: Sequence[Hint]) -> None:
         unread = self._unread
-        if self.lost or len(unread) + len(mine) > UNREAD_MAX:
-            self.doubt(timestamp)
+        if self.lost or len(unread) + len(hints) > UNREAD_MAX:
+            self.doubt(max((timestamp for timestamp, _ in hints), default=self._missed))
             return
-        for key in mine:
+        for timestamp, key in hints:
             unread[key] = max(timestamp, unread.get(key, timestamp))
         self.noted.set()
 
@@ -61,11 +76,22 @@ class ChangedKeys:
         self.lost, self._since, self._unread = True, INFINITY, {}
         self.noted.set()
 
-    def _is_mine(self, key: bytes) -> bool:
-        at = bisect_right(self._starts, key) - 1
-        return at >= 0 and key < self.spans[at][1] and (self.owns is None or self.owns(key))
-
     # ---- for the task that keeps the index ---------------------------------------------------------
+
+    async def catch_up(self) -> None:
+        """Pull, and find out what new watches have missed. If that is much or unknown, the changes are `lost`."""
+        if self.noted.is_set() or self.lost:
+            self.noted.clear()
+            await self.pull()
+        while (gap := self._subscription.gap) is not None and not self.lost:
+            try:
+                if not gap.overflowed:
+                    await self._subscription.scan()
+                    continue
+            except QueryError as error:
+                if error.sqlstate != "72000":
+                    raise
+            self.doubt(gap.until)
 
     def begin_scan(self) -> None:
         """Keep keys from now on. The scan draws its timestamp after this."""
@@ -77,6 +103,7 @@ class ChangedKeys:
         if not self.lost:
             self._since, self._recent_count = at, 0
             self._recent.clear()
+            self._subscription.skip_to(at)
             self._unread = {key: timestamp for key, timestamp in self._unread.items() if timestamp > at}
 
     def unread(self, count: int) -> list[bytes]:
@@ -100,25 +127,18 @@ class ChangedKeys:
     # ---- for queries -------------------------------------------------------------------------------
 
     def differing(self, transaction: Transaction, most: int) -> list[bytes] | None:
-        """The keys of rows that a transaction may see otherwise than the index; None: too many, or unknown."""
+        """After `pull`: the keys that a transaction may see otherwise than the index; None: too many, or unknown."""
         snapshot = transaction.snapshot
         if snapshot < self._since or len(self._unread) > most or transaction.streamed is not None:
             return None
-        keys = list(self._unread)
+        if self._marked is None or self._subscription.gap is not None:
+            self.noted.set()
+            return None
+        keys = [*self._unread, *self._marked]
         for at, done in reversed(self._recent):
             if at <= snapshot:
                 break
             keys += [key for key, timestamp in done.items() if timestamp > snapshot]
-        for participant in self._coordinator.router.shards:
-            if not participant.term:
-                return None  # its pending commits are not known
-            for commit in participant.pending.commits.values():  # each is noted before it goes
-                if not commit.hides_from(snapshot):
-                    continue
-                if len(commit.keys) <= most:
-                    keys += filter(self._is_mine, commit.keys)
-                elif any(commit.touches(start, end) for start, end in self.spans):
-                    return None
         if transaction.writes.values:
             own = (key for start, end in self.spans for key, _ in transaction.writes.in_span(start, end))
             keys += islice(own if self.owns is None else filter(self.owns, own), most + 1)

@@ -22,7 +22,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.ids import INFINITY
 from shardforge.ports import Blocking, Clock
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -57,7 +56,7 @@ log = logging.getLogger("shardforge.vectors")
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What the vector indexes of a leader term share."""
+    """What the vector indexes of a process share."""
 
     catalog: CatalogStore
     blocking: Blocking
@@ -74,7 +73,7 @@ class NoMemoryError(Exception):
 
 
 class VectorIndex:
-    """An index from the moment at which the catalog has it, until `close`."""
+    """An index in this process, until `close`."""
 
     def __init__(self, around: Surroundings, database: str, table: Table, index: Index) -> None:
         self.definition: Definition = definition_of(table, index)
@@ -97,6 +96,7 @@ class VectorIndex:
         self._lock = asyncio.Lock()
         """Held while the entries are searched or changed."""
         self._task = asyncio.create_task(self._run(), name="vector index")
+        self._task.add_done_callback(lambda _: self._changes.close())
         self._task.add_done_callback(lambda _: self._idle.set())
 
     async def close(self) -> None:
@@ -107,6 +107,7 @@ class VectorIndex:
 
     async def settled(self) -> None:
         """Return when the task has nothing left to do."""
+        self._changes.noted.set()  # a leader may be about to tell of a commit
         while not self._task.done() and (self._changes.noted.is_set() or not self._idle.is_set()):
             self._idle.clear()
             await self._idle.wait()
@@ -120,7 +121,7 @@ class VectorIndex:
 
     async def propose(self, transaction: Transaction, around: bytes, count: int, breadth: int) -> Proposal | None:
         """See `VectorSearch.propose`."""
-        await transaction.read_timestamp()
+        await self._changes.pull(await transaction.read_timestamp())
         async with self._lock:
             entries = self._entries
             if entries is None:
@@ -151,7 +152,6 @@ class VectorIndex:
     # ---- the task ----------------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        self._coordinator.feeds.append(self._changes)
         try:
             # Most nodes never need Faiss, whose import takes a tenth of a second.
             await self._on_thread(partial(import_module, "shardforge.sql.vectors.entries"))
@@ -163,8 +163,6 @@ class VectorIndex:
         except Exception:
             log.exception("vector index %s is given up: queries compute all distances", self.name)
         finally:
-            self._coordinator.feeds.remove(self._changes)
-            self._changes.doubt(INFINITY)
             self.building = False
         await self._free_all()
 
@@ -198,12 +196,12 @@ class VectorIndex:
     async def _keep_up(self) -> None:
         clock, pause = self._around.clock, RETRY_SECONDS[0]
         while True:
-            self._changes.noted.clear()
             try:
                 if await self._step():
                     continue
             except DatabaseError as error:  # its message may quote a row
                 log.info("vector index %s cannot read its table now: SQLSTATE %s", self.name, error.sqlstate)
+                self._changes.noted.set()
                 await clock.sleep(pause)
                 pause = min(2 * pause, RETRY_SECONDS[1])
                 continue
@@ -218,6 +216,7 @@ class VectorIndex:
         """Do some of what is due. False: nothing was."""
         entries, changes = self._entries, self._changes
         assert entries is not None, "the task has made them"
+        await changes.catch_up()
         if changes.lost:
             await self._scan(entries)
             return True
@@ -250,9 +249,9 @@ class VectorIndex:
         catalog = self._around.catalog
         transaction = self._coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
         try:
-            await transaction.read_timestamp()
-            while catalog.changing:  # the snapshot may have rows of a definition that is about to be published
-                await self._around.clock.sleep(GATHER_SECONDS)
+            # The entries get no row before its commit is known: older snapshots have to be told of it.
+            await self._changes.pull(await transaction.read_timestamp())
+            await catalog.catch_up()  # the snapshot may have rows of a definition that is about to be installed
             table = next((t for t in catalog.tables_by(self._table_id) if self.definition in vector_indexes(t)), None)
             if table is None:
                 raise QueryError(f'index "{self.name}" does not exist', "42704")  # it is about to be closed

@@ -1,4 +1,8 @@
-"""All vector indexes of a leader term. Each one that the catalog has is kept here, and no other."""
+"""The vector indexes of one process.
+
+A node that is alone builds all that the catalog has. In a cluster a process builds an index at its first search, or
+when it has the index's file from an earlier run.
+"""
 
 from __future__ import annotations
 
@@ -46,14 +50,20 @@ class VectorIndexes:
         self._indexes: dict[Definition, VectorIndex] = {}
         self._tidying: set[asyncio.Task[None]] = set()
         self._closed = False
-        self.catalog_changed()
-        if directory is not None and directory.exists():  # another node may have led when an index was dropped
-            self._tidy_soon([])
+        self._is_alone = catalog.coordinator.access.is_alone
+        self._defined: dict[Definition, tuple[str, Table, Index]] = {}
+        self._catalog_changed()
+        catalog.listeners.append(lambda publication: self._catalog_changed() if publication.changes else None)
+        if directory is not None and directory.exists():
+            for definition in self._defined:
+                if (directory / files.name_of(definition)).exists():
+                    self._kept(definition)
+            self._tidy_soon([])  # an index may have been dropped while this node was away
 
     async def close(self) -> None:
         """Give up all indexes. Their files stay."""
         self._closed = True
-        self.catalog_changed()
+        self._catalog_changed()
         await asyncio.gather(*self._tidying)
 
     @property
@@ -68,8 +78,14 @@ class VectorIndexes:
         self, table: Table, index: Index, transaction: Transaction, around: bytes, count: int, breadth: int
     ) -> Proposal | None:
         """See `VectorSearch.propose`."""
-        kept = self._indexes.get(definition_of(table, index))
+        kept = self._kept(definition_of(table, index))
         return None if kept is None else await kept.propose(transaction, around, count, breadth)
+
+    def _kept(self, definition: Definition) -> VectorIndex | None:
+        """An index of the catalog, which is built from now on if it is not here yet."""
+        if definition not in self._indexes and definition in self._defined:
+            self._indexes[definition] = VectorIndex(self._around, *self._defined[definition])
+        return self._indexes.get(definition)
 
     def progress(self) -> list[IndexProgress]:
         """How far the indexes are that are being built."""
@@ -84,18 +100,17 @@ class VectorIndexes:
 
     # ---- following the catalog ---------------------------------------------------------------------
 
-    def catalog_changed(self) -> None:
+    def _catalog_changed(self) -> None:
         """Begin to build the new indexes, and to free those that are gone."""
-        defined = {} if self._closed else self._defined()
+        defined = self._defined = {} if self._closed else self._in_catalog()
         gone = [definition for definition in self._indexes if definition not in defined]
         if gone:  # there may be room now
             gone += [one for one, index in self._indexes.items() if index.refused and one in defined]
             self._tidy_soon([self._indexes.pop(definition) for definition in gone])
-        for definition, (database, table, index) in defined.items():
-            if definition not in self._indexes:
-                self._indexes[definition] = VectorIndex(self._around, database, table, index)
+        for definition in defined if self._is_alone() else ():
+            self._kept(definition)
 
-    def _defined(self) -> dict[Definition, tuple[str, Table, Index]]:
+    def _in_catalog(self) -> dict[Definition, tuple[str, Table, Index]]:
         catalog = self._around.catalog
         snapshots = [catalog.current(database.name) for database in catalog.databases()]
         return {
@@ -118,6 +133,6 @@ class VectorIndexes:
         directory = self._around.directory
         if directory is not None and not self._closed:
             try:
-                await self._around.blocking.run(partial(files.remove_others, directory, list(self._indexes)))
+                await self._around.blocking.run(partial(files.remove_others, directory, list(self._defined)))
             except OSError as error:
                 log.warning("the file of a dropped vector index stays: %s", error)

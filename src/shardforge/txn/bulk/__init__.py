@@ -1,7 +1,7 @@
 """This package carries writes that are too large for one log entry, or for memory.
 
-`streamed` writes a large transaction's rows as intents long before its COMMIT. `fragments` sends one large value in
-several entries. `loaded` holds the rows of a large COPY, which become sorted files; `ingest` links such files into the
+`streamed` writes a large transaction's rows as intents long before its COMMIT.
+`loaded` holds the rows of a large COPY, which become sorted files; `ingest` links such files into the
 shards, and `pieces` sends them through the logs.
 
 Invariant: no other transaction sees streamed intents before their COMMIT.

@@ -1,11 +1,11 @@
 """Sorted files of new versions on their way into the shards.
 
 The versions are of keys that nobody can name before a later commit: a new index, a rewritten table, a table that is
-being loaded. So there is nothing to lock and nothing to validate. But whoever reads versions by their time (backups,
-change feeds, readers on other nodes) must not pass the files' timestamp before they are linked: a pending commit
-without keys stands for them.
+being loaded or restored. So nothing is locked or validated. But whoever reads versions by their time (backups,
+change feeds, readers on other nodes) must not pass the files' timestamp before they are linked: a mark without
+keys stands for them.
 
-    pending commit in each shard -> timestamp -> files are written -> pieces through the logs -> Ingest -> it goes
+    mark in each shard -> timestamp -> files are written -> pieces through the logs -> Ingest -> it goes
 
 When a shard changes hands meanwhile its part is refused, and all is done again with another timestamp. What was linked
 already stays: the same rows at two moments.
@@ -14,24 +14,25 @@ already stays: the same rows at two moments.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
-from typing import Final
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final, TypeVar
 
 from shardforge.errors import ConsensusError
-from shardforge.ids import Timestamp
+from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.ports import Blocking
-from shardforge.shard.command import Ingest, Outcome
-from shardforge.shard.pending import PendingCommit
-from shardforge.txn.bulk.pieces import RefusedError, SortedFile, remove, send
-from shardforge.txn.coordinator import Coordinator, Isolation
-from shardforge.txn.participant import Participant
-from shardforge.txn.reads import begun
+from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.command import Commit, Ingest, KeyValue
+from shardforge.shard.leader.messages import Mark
+from shardforge.shard.weights import chunks
+from shardforge.txn.bulk.pieces import ATTEMPTS_MAX, RefusedError, SortedFile, order, remove, send
+from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.rows import Isolation
 
-ATTEMPTS_MAX: Final = 10
 AGAIN_SECONDS: Final = 0.1
 
-
+T = TypeVar("T")
 Span = tuple[bytes, bytes]
 Write = Callable[[Timestamp, Sequence[bytes]], Awaitable[Sequence[SortedFile]]]
 """Writes the files for a timestamp, none of which has keys on both sides of a boundary."""
@@ -42,80 +43,66 @@ async def ingest(coordinator: Coordinator, blocking: Blocking, spans: Sequence[S
 
     Raises: ConsensusError 57P03, StorageError 53100.
     """
-    for attempt in range(ATTEMPTS_MAX):
+
+    async def attempt() -> None:
+        async with moment(coordinator, spans) as now:
+            await now.link(blocking, await write(now.timestamp, now.boundaries))
+
+    await repeated(coordinator, attempt)
+
+
+async def repeated(coordinator: Coordinator, attempt: Callable[[], Awaitable[T]]) -> T:
+    """The result of the first attempt that raises no RefusedError. Raises: as `ingest`."""
+    for number in range(ATTEMPTS_MAX):
         coordinator.check_room()
-        try:
-            return await _attempt(coordinator, blocking, spans, write)
-        except RefusedError:
-            coordinator.check_room()  # before the pause, in which the files that are given up make room
-            await asyncio.sleep(AGAIN_SECONDS * attempt)
+        with suppress(RefusedError):
+            return await attempt()
+        coordinator.check_room()  # before the pause, in which the files that are given up make room
+        await asyncio.sleep(AGAIN_SECONDS * number)
     raise ConsensusError("the shards did not take the rows", hint="Try again in a moment.")
-
-
-async def _attempt(coordinator: Coordinator, blocking: Blocking, spans: Sequence[Span], write: Write) -> None:
-    async with moment(coordinator, spans) as now:
-        await now.link(blocking, await write(now.timestamp, now.boundaries))
 
 
 class Moment:
     """A timestamp that versions may still get, in some shards."""
 
-    def __init__(self, coordinator: Coordinator, timestamp: Timestamp, terms: Mapping[Participant, int]) -> None:
+    def __init__(self, coordinator: Coordinator, txn: TxnId, timestamp: Timestamp, shards: Collection[Shard]) -> None:
         self.timestamp = timestamp
-        self.boundaries = sorted(participant.descriptor.span.start for participant in terms)
+        self.boundaries = sorted(shard.descriptor.span.start for shard in shards)
         self._coordinator = coordinator
-        self._terms = terms
+        self._txn = txn
+        self._shards = shards
 
     async def link(self, blocking: Blocking, files: Sequence[SortedFile]) -> None:
         """Link files of versions of that time, and remove them. Raises: RefusedError."""
         for file in files:
-            participant = self._coordinator.router.shard_of(file.first)
-            if participant.term != self._terms.get(participant, 0):
+            shard = self._coordinator.router.shard_of(file.first)
+            if shard not in self._shards:
                 raise RefusedError
-            await _send(participant, blocking, file)
+            count = await send(shard, self._txn, blocking, file.path, file.first)
+            await order(shard, self._txn, Ingest(0, file.first, file.last, count))
             await remove(blocking, file.path)
+
+    async def write(self, writes: Sequence[KeyValue]) -> None:
+        """Store sorted rows as versions of that time, where they are too few for a file. Raises: RefusedError."""
+        for shard in self._shards:
+            first, behind = (bisect_left(writes, (bound,)) for bound in shard.descriptor.span.bounds)
+            if first < behind:
+                pieces = chunks(writes[first:behind])
+                await order(shard, self._txn, *(Commit(self._txn, self.timestamp, 0, piece) for piece in pieces))
 
 
 @asynccontextmanager
 async def moment(coordinator: Coordinator, spans: Sequence[Span]) -> AsyncIterator[Moment]:
     """Draw a timestamp. As long as this lasts, nobody who reads versions by their time passes it in these spans."""
-    transaction = coordinator.begin(Isolation.READ_COMMITTED)  # for its number
-    commits: dict[Participant, PendingCommit] = {}
+    transaction, router = coordinator.begin(Isolation.READ_COMMITTED), coordinator.router
+    transaction.row_locks.abandoned = True  # the statement may be cancelled amid any call
     try:
-        for participant in await _unfenced(coordinator, spans):
-            commits[participant] = PendingCommit(transaction.id, transaction.floor, ())
-            participant.pending.open(commits[participant])
-        terms = {participant: participant.term for participant in commits}
-        timestamp = await coordinator.oracle.next()
-        for commit in commits.values():
-            commit.timestamp = timestamp
-        yield Moment(coordinator, timestamp, terms)
+        while True:
+            shards = {part[0]: None for start, last in spans for part in router.shards_of(start, last + b"\x00")}
+            for shard in shards:
+                transaction.row_locks.enter(transaction, shard)
+            if None not in await ask_all([(shard, Mark(transaction.id, INFINITY, b"", ())) for shard in shards]):
+                break
+        yield Moment(coordinator, transaction.id, await coordinator.oracle.next(), shards)
     finally:
-        for participant, commit in commits.items():
-            participant.pending.remove(commit)
         await transaction.rollback()
-
-
-async def _unfenced(coordinator: Coordinator, spans: Sequence[Span]) -> list[Participant]:
-    """The shards that hold the spans, all of which are served, and none of which is about to be cut."""
-    while True:
-        parts = [part for start, last in spans for part in coordinator.router.shards_of(start, last + b"\x00")]
-        shards = list(dict.fromkeys(participant for participant, _, _ in parts))
-        absent = next((participant for participant in shards if not participant.term), None)
-        starts = [participant.descriptor.span.start for participant in shards]
-        if absent is not None:
-            await begun(absent)
-        elif any(start in fence for fence in coordinator.fences.up for start in starts):
-            await coordinator.fences.passed(starts)
-        elif any(start in fence for fence in coordinator.load_fences.up for start in starts):
-            await coordinator.load_fences.passed(starts)
-        else:
-            return shards
-
-
-async def _send(participant: Participant, blocking: Blocking, file: SortedFile) -> None:
-    """Let a file go through the shard's log, and return when it is linked. Raises: RefusedError."""
-    term = participant.term
-    count = await send(participant, blocking, file.path, file.first)
-    if await participant.ordered(Ingest(term, file.first, file.last, count)) is not Outcome.APPLIED:
-        raise RefusedError

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
+from shardforge.errors import TransactionError
+from shardforge.ids import TxnId
 from shardforge.ports import Blocking
-from shardforge.shard.command import Outcome, Piece
+from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.command import Command, Piece
+from shardforge.shard.leader.messages import Order
 from shardforge.storage.files import failure
-from shardforge.storage.rocksdb.waits import rate_at
-from shardforge.txn.participant import Participant
 
 T = TypeVar("T")
 
+ATTEMPTS_MAX: Final = 10
+"""Files are made at most so often, while leaders change."""
 PIECE_BYTES: Final = 4 << 20
 PIECES_UNDER_WAY: Final = 2
 """More of them do not stand before others' commands in a shard's log."""
@@ -46,27 +49,24 @@ async def remove(blocking: Blocking, path: str) -> None:
     await _done(blocking, partial(Path(path).unlink, missing_ok=True))
 
 
-async def send(participant: Participant, blocking: Blocking, path: str, name: bytes) -> int:
-    """Have all pieces of a file applied under a name; how many they are. Raises: RefusedError, StorageError."""
-    term, number = participant.term, 0
-    under_way: set[asyncio.Future[Outcome]] = set()
+async def order(shard: Shard, txn: TxnId, *commands: Command, step: int = 0) -> None:
+    """Have commands applied under a transaction's mark. Raises: RefusedError, StorageError, 57P03."""
+    try:
+        refused = None in await ask_all([(shard, Order(command, txn, step)) for command in commands])
+    except TransactionError as error:  # the mark is gone
+        raise RefusedError from error
+    if refused:
+        raise RefusedError
 
-    async def at_most(count: int) -> None:
-        while len(under_way) > count:
-            done, _ = await asyncio.wait(under_way, return_when=asyncio.FIRST_COMPLETED)
-            under_way.difference_update(done)
-            if any(outcome.result() is not Outcome.APPLIED for outcome in done):
-                raise RefusedError
 
-    while data := await _done(blocking, partial(_read, path, number * PIECE_BYTES)):
-        under_way.add(participant.ordered(Piece(term, name, number, data)))
-        number += 1
-        await at_most(PIECES_UNDER_WAY - 1)
-        if participant.local and participant.term:  # only the load waits for compactions, not the shard's other writers
-            rate = rate_at(participant.replica.engine.statistics().get("level0_files", 0))
-            await asyncio.sleep(len(data) / rate)
-    await at_most(0)
-    return number
+async def send(shard: Shard, txn: TxnId, blocking: Blocking, path: str, name: bytes, step: int = 0) -> int:
+    """Have all pieces of a file applied under a name; how many they are. Raises: as `order`."""
+    count = await count_of(blocking, path)
+    for first in range(0, count, PIECES_UNDER_WAY):
+        numbers = range(first, min(first + PIECES_UNDER_WAY, count))
+        pieces = [Piece(0, name, n, await _done(blocking, partial(_read, path, n * PIECE_BYTES))) for n in numbers]
+        await order(shard, txn, *pieces, step=step)
+    return count
 
 
 async def _done(blocking: Blocking, call: Callable[[], T]) -> T:

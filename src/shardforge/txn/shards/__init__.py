@@ -1,8 +1,6 @@
-"""This package keeps the map of shards, and lets transactions go on while it changes.
+"""This package holds what the controller keeps in the meta shard.
 
-`shardmap` stores the map as rows of the meta shard, and `maprows` writes them in ordinary transactions. `attach` begins
-a leader term in a shard. The controller calls `split` and `merge`, and `leader_change` follows a shard to its new
-leader.
+`shardmap` gives the stored form of the map of shards. `controller_term` reads and writes the controller's rows.
 
-Invariant: no commit begins in a span while its shard is being split (`fences`).
+Invariant: a former controller changes no row after its successor has read it.
 """

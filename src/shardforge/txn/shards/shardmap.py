@@ -1,7 +1,7 @@
-"""The shard map: which shards there are, as rows of the meta shard, for a leading node that does not hold them all.
+"""The shard map: which shards there are, as rows of the meta shard, for a controller that does not hold them all.
 
 A shard's own state tells its span; the rows tell that it exists. A split writes the child's row before it is proposed,
-with the parent's id in it, and both rows after it is applied. So whoever begins to serve finds every shard: of a child
+with the parent's id in it, and both rows after it is applied. So a new controller finds every shard: of a child
 whose row still names its parent, the parent's epoch tells whether it came to be. A merge writes down first of which
 shard the right one is to be a part; that one's state tells whether it is. The row of a shard that has ended stays, and
 says so: its replicas may be found for as long as a node comes back that had one. A shard begins at one key for as long
@@ -66,6 +66,11 @@ def encode_row(row: ShardRow) -> bytes:
     return _encoder.encode(row)
 
 
+def decode_row(value: bytes) -> ShardRow:
+    """A row from its stored form."""
+    return _decoder.decode(value)
+
+
 def row_of(descriptor: ShardDescriptor) -> ShardRow:
     """The row of a shard that is known to be."""
     return ShardRow(descriptor.id, descriptor.span, descriptor.epoch)
@@ -89,7 +94,7 @@ def descriptor_of(row: ShardRow) -> ShardDescriptor:
 def load_rows(meta: Reader) -> dict[ShardId, ShardRow]:
     """All rows, from the meta shard's engine."""
     found = mvcc.scan(meta, SHARDS_START, prefix_end(SHARDS_START), INFINITY)
-    rows = [_decoder.decode(value) for _, _, value in found]
+    rows = [decode_row(value) for _, _, value in found]
     return {row.id: row for row in rows}
 
 

@@ -34,7 +34,7 @@ from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import code_of, details_of, error_of
 from tests.paths import ROOT
 
-LOCAL = Client("127.0.0.1", 1, False, "127.0.0.1")
+LOCAL = Client("127.0.0.1", 1, False)
 
 
 @pytest.mark.parametrize(

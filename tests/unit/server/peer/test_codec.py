@@ -98,9 +98,9 @@ def test_a_frame_longer_than_allowed_is_refused_by_its_header() -> None:
         reader.feed(frames.frame(frames.FRAME, bytes(11))[: frames.HEADER_BYTES])
 
 
-@given(st.text(max_size=40), st.integers(0, 65535), st.none() | st.binary(max_size=50))
-def test_hello_round_trip(cluster: str, node: int, splice: bytes | None) -> None:
-    hello = codec.Hello(cluster, node, splice=splice)
+@given(st.text(max_size=40), st.integers(0, 65535))
+def test_hello_round_trip(cluster: str, node: int) -> None:
+    hello = codec.Hello(cluster, node)
     [(_, payload)] = frames.FrameReader().feed(codec.hello_frame(hello))
     assert codec.read_hello(payload) == hello
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import random
 import ssl
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +12,7 @@ import pytest
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
-from shardforge.server.peer import codec, frames, incoming, network, outgoing
+from shardforge.server.peer import codec, frames, incoming, outgoing
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.opening import Standing, dial
 from tests.peers import LOOPS, Authority, Member, members, until
@@ -288,15 +287,12 @@ async def test_a_node_of_another_version_is_told_why(loop: str) -> None:
         assert one.network.failure(TWO) is None
 
 
-async def test_a_node_of_an_older_version_is_known_until_it_leaves(loop: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(network, "Hello", partial(codec.Hello, highest=1))
-    async with members(1, 2) as [one, two]:
-        assert not one.network.has_older_nodes()
-        one.network.send(TWO, b"a")
-        await two.frames.get()
-        assert one.network.has_older_nodes()
-        one.network.forget(TWO)
-        assert not one.network.has_older_nodes()
+async def test_a_node_of_an_earlier_release_is_told_how_to_upgrade(loop: str) -> None:
+    async with members(1) as [one]:
+        error = await failure_of(dial(one.address, 1, codec.Hello(one.network.cluster_id, 2, 1, 2), None, ""))
+        assert error.sqlstate == "08P01"
+        assert "node 2 speaks versions 1 to 2" in error.message
+        assert "stop all nodes" in error.message
 
 
 async def test_another_node_at_the_address_is_not_believed(loop: str) -> None:
@@ -370,47 +366,3 @@ def _without_certificate(authority: Authority) -> Any:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(authority.path)
     return context
-
-
-async def test_a_splice_is_a_pipe_of_raw_bytes(loop: str) -> None:
-    async with members(1, 2) as [one, two]:
-
-        class Upper(asyncio.Protocol):
-            def connection_made(self, transport: Any) -> None:
-                self.transport = transport
-                transport.write(b"ready")
-
-            def data_received(self, data: bytes) -> None:
-                self.transport.write(data.upper())
-
-        class Collect(asyncio.Protocol):
-            def __init__(self) -> None:
-                self.got = bytearray()
-                self.changed = asyncio.Event()
-
-            def data_received(self, data: bytes) -> None:
-                self.got += data
-                self.changed.set()
-
-        seen: list[Any] = []
-
-        def handler(node: NodeId, preamble: bytes, transport: asyncio.Transport) -> Any:
-            if preamble == b"no":
-                raise NetworkError("not now", "57P03")
-            seen.append((node, preamble, transport.get_extra_info("peername")[0]))
-            return Upper
-
-        error = await failure_of(one.network.open_splice(TWO, b"x", Collect))
-        assert "takes no connections" in error.message
-        two.network.on_splice(handler)
-        error = await failure_of(one.network.open_splice(TWO, b"no", Collect))
-        assert (error.message, error.sqlstate) == ("not now", "57P03")
-        collect = Collect()
-        transport = await one.network.open_splice(TWO, b"hello", lambda: collect)
-        assert seen == [(1, b"hello", "127.0.0.1")]
-        transport.write(b"x" * 1_000_000)
-        while len(collect.got) < 1_000_005:
-            collect.changed.clear()
-            await collect.changed.wait()
-        assert collect.got == b"ready" + b"X" * 1_000_000
-        transport.close()

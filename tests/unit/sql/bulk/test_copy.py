@@ -11,8 +11,8 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
-from shardforge.server.peer.network import PeerNetwork
-from shardforge.sql.bulk import jobs, lines
+from shardforge.sql.bulk import jobs, lines, stored
+from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.session.copy import bulk
@@ -26,7 +26,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(jobs, "RUN_BYTES", 20_000)
-    monkeypatch.setattr(jobs, "BLOCK_ROWS", 200)
+    monkeypatch.setattr(stored, "BLOCK_ROWS", 200)
     monkeypatch.setattr(by_workers, "ROWS_MIN", 100)
     done: list[str] = []
     for job in (jobs.Load, jobs.Copying):
@@ -95,18 +95,6 @@ async def test_a_table_that_was_made_here_is_loaded_by_files(small: list[str]) -
         assert (await failure(other, "INSERT INTO t VALUES (5, 'new', 1)")).sqlstate == "23505"
 
 
-async def test_no_file_is_made_while_a_node_has_an_older_version(
-    small: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(PeerNetwork, "has_older_nodes", lambda _: True)
-    async with made("a int PRIMARY KEY, b text, c numeric(9,2)") as (_, session):
-        await copied(session, "COPY t FROM STDIN", LINES)
-        await run(session, "COMMIT")
-        await run(session, "CREATE INDEX ON t (b)")
-        assert await run(session, SUMS) == EXPECTED
-        assert not small
-
-
 async def test_rows_without_a_key_are_numbered_and_later_ones_go_on(small: list[str]) -> None:
     async with made() as (_, session):
         await copied(session, "COPY t FROM STDIN", LINES)
@@ -128,7 +116,7 @@ async def test_a_rollback_leaves_nothing(small: list[str]) -> None:
         assert small
         assert await run(session, "SELECT * FROM t") == [(1, "old", 1)]
         assert node.instance is not None
-        await node.instance.catalog.purge_dropped()
+        await Purger(node.instance.catalog, node.instance.store).purge()
         stored = [
             pair
             for shard in node.instance.store.coordinator.router.shards

@@ -19,7 +19,12 @@ async def test_relations_that_come_and_go_leave_nothing(monkeypatch, end):
         await run_script(other, "BEGIN; CREATE TABLE begun (id serial); INSERT INTO begun DEFAULT VALUES")
         for _ in range(60):
             await run_script(session, f"BEGIN; {USE}; {end}")
-        memories = [node.instance.usage.counts, catalog.redefined, *catalog.sequences.memories()]
+        memories = [
+            node.instance.usage.counts,
+            catalog.redefined,
+            catalog.row_numbers.blocks,
+            *catalog.sequences.memories(),
+        ]
         assert sum(map(len, memories)) < 40
         assert session.catalog.table(None, "kept", ["public"]).id in catalog.redefined
         assert await run(session, "SELECT n_tup_ins FROM pg_stat_user_tables") == [(1,)]

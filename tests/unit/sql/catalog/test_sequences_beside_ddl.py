@@ -10,7 +10,6 @@ import pytest
 
 from tests.pairs import pair
 from tests.peers import until
-from tests.unit.sql.remote.test_loans import somebody_waits
 
 NEXT = "SELECT nextval('s')"
 ALTER = "BEGIN; ALTER SEQUENCE s MAXVALUE 1000000"
@@ -27,7 +26,7 @@ async def clients(both, connect):
 
 async def waiting(both, statement):
     task = asyncio.create_task(statement)
-    await until(lambda: somebody_waits(both) or task.done())
+    await until(lambda: both.somebody_waits() or task.done())
     assert not task.done()
     return task
 

@@ -18,6 +18,14 @@ M = TableLockMode
 T = 1
 
 
+def transactions(count):
+    """Owners with transactions, the oldest first."""
+    owners = [LockOwner() for _ in range(count)]
+    for number, owner in enumerate(owners, start=1):
+        owner.transaction = TxnId(number)
+    return owners
+
+
 def in_loop(test: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(asyncio.wait_for(test(), 10))
 
@@ -93,7 +101,7 @@ async def test_nowait_and_timeout_leave_nothing_behind():
 
 @given_by(in_loop)
 async def test_upgrades_of_two_owners_are_a_deadlock():
-    locks, a, b = TableLocks(), LockOwner(), LockOwner()
+    locks, (a, b) = TableLocks(), transactions(2)
     await locks.acquire(a, T, M.ACCESS_SHARE)
     await locks.acquire(b, T, M.ACCESS_SHARE)
     waiting = asyncio.create_task(locks.acquire(a, T, M.ACCESS_EXCLUSIVE))
@@ -107,7 +115,7 @@ async def test_upgrades_of_two_owners_are_a_deadlock():
 
 @given_by(in_loop)
 async def test_who_closes_a_cycle_of_waiters_alone_goes_ahead_of_them():
-    locks, a, b, c, d = TableLocks(), LockOwner(), LockOwner(), LockOwner(), LockOwner()
+    locks, (a, b, c, d) = TableLocks(), transactions(4)
     await locks.acquire(a, 1, M.ACCESS_SHARE)
     await locks.acquire(b, 2, M.ACCESS_SHARE)
     waiting = [
@@ -124,9 +132,7 @@ async def test_who_closes_a_cycle_of_waiters_alone_goes_ahead_of_them():
 
 @given_by(in_loop)
 async def test_a_granted_waiter_blocks_nobody_before_it_resumes():
-    locks, a, b, c = TableLocks(), LockOwner(), LockOwner(), LockOwner()
-    for number, owner in enumerate((a, b, c)):
-        owner.transaction = TxnId(number + 1)
+    locks, (a, b, c) = TableLocks(), transactions(3)
     await locks.acquire(a, T, M.ACCESS_EXCLUSIVE)
     second = asyncio.create_task(locks.acquire(b, T, M.ACCESS_EXCLUSIVE))
     await asyncio.sleep(0)

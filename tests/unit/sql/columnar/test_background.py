@@ -12,7 +12,7 @@ from shardforge.sql.bulk.columns import fingerprints
 from shardforge.sql.bulk.workers import InPlace, Workers
 from shardforge.sql.columnar import filling, keeper
 from shardforge.sql.columnar.table_copy import TableCopy
-from shardforge.txn import feed
+from shardforge.txn import subscription
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import run as run_on
 from tests.peers import until
@@ -116,14 +116,14 @@ def test_an_idle_node_draws_no_timestamp_for_the_copy(monkeypatch):
 
     async def test(node, session):
         await doing(*LOAD, REPORT, "DELETE FROM sale WHERE id = 1")(node, session)
-        copy, coordinator = node.instance.columnar.copy, node.instance.store.coordinator
+        copy, committed = node.instance.columnar.copy, node.instance.store.oracle.last
         await until(lambda: [one.rows for one in copy.following.values()] == [ROWS - 1])
         copy.lacks_space = lambda: ticks.append(1)
         await until(lambda: len(ticks) > 3)
         position = [one.changes.since for one in copy.following.values()]
         await until(lambda: len(ticks) > 10)
         assert position == [one.changes.since for one in copy.following.values()]
-        assert position[0] >= coordinator.answered, "no garbage is kept for it"
+        assert position[0] >= committed, "no garbage is kept for it"
 
     monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.01)
     on_node(test)
@@ -146,7 +146,7 @@ def test_a_snapshot_reads_a_copy_that_is_younger_unless_rows_have_changed():
 
 
 def test_more_changes_than_the_feed_keeps_are_found_by_a_worker(monkeypatch, inserted):
-    monkeypatch.setattr(feed, "HINTS_MAX", 50)
+    monkeypatch.setattr(subscription, "HINTS_MAX", 50)
     changes = ("UPDATE sale SET amount = 1 WHERE id <= 200", "DELETE FROM sale WHERE id % 10 = 0")
 
     async def test(node, session):
@@ -162,9 +162,9 @@ def test_after_a_restart_only_what_has_changed_is_copied(tmp_path, inserted):
 
     async def unseen(node, session):
         await doing("DELETE FROM sale WHERE id BETWEEN 3 AND 50", "INSERT INTO sale VALUES (0, 7)")(node, session)
-        garbage = node.instance.store.garbage
+        garbage = node.services.leaders.garbage
         garbage.horizon = lambda **_: node.instance.store.oracle.last
-        for shard in node.instance.store.participants:
+        for shard in node.services.leaders.led.values():
             await garbage.sweep(shard)
         assert garbage.collected >= 2 * 48, "nothing tells of the deleted rows any more"
 

@@ -15,7 +15,7 @@ from shardforge.sql.columnar import database, keeper
 from shardforge.sql.columnar.overlays import NotCopiedError
 from shardforge.txn import feed
 from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, run, run_text, running_node, session_of
+from tests.inprocess import MEMORY, open_feeds, run, run_text, running_node, session_of
 from tests.peers import run as run_on
 from tests.peers import until
 
@@ -50,7 +50,7 @@ def on_node(test, *, config=CONFIG):
 
 def feeds_of(node):
     """The open change feeds, each of which keeps old versions."""
-    return [one for one in node.instance.store.coordinator.feeds if isinstance(one, feed.Feed)]
+    return open_feeds(node.instance.store.coordinator)
 
 
 QUERIES = [
@@ -382,7 +382,7 @@ async def test_a_nearly_full_disk_has_no_room_for_the_copy(node, session, *, mon
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError(), ConsensusError("the shard has no leader")], ids=repr)
-@pytest.mark.parametrize("step", ["_divided", "read_settled"])
+@pytest.mark.parametrize("step", ["_divided", "values_at"])
 @given_by(on_node)
 async def test_changes_reach_the_copy_though_the_query_that_fetched_them_fails(
     node, session, *, monkeypatch, error, step

@@ -11,7 +11,7 @@ import pytest
 from shardforge.node import Node
 from shardforge.sql.ddl.backfill import catchup
 from shardforge.sql.session.session import Session
-from shardforge.txn import feed as feeds
+from shardforge.txn import subscription
 from tests.asynchronous import given_by
 from tests.beside_writers import (
     BARE,
@@ -123,7 +123,7 @@ def test_writers_go_on_and_nothing_is_lost(table: tuple[str, ...], sql: str, see
 async def test_so_many_changes_that_the_feed_looks_for_them(
     node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(feeds, "HINTS_MAX", 100)
+    monkeypatch.setattr(subscription, "HINTS_MAX", 100)
     monkeypatch.setattr(catchup, "CHANGES_A_COMMIT", 50)
     other = session_of(node)
     async with after_the_copy(monkeypatch).beside(session, WIDEN) as altering:
@@ -198,20 +198,23 @@ async def test_versions_that_are_needed_are_not_collected(
     node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert node.instance is not None
-    garbage = node.instance.store.garbage
+    store = node.instance.store
+    garbage = store.services.leaders.garbage
     garbage._retention_us = 0
     other = session_of(node)
     async with at_the_first_batch(monkeypatch).beside(session, WIDEN) as altering:
         await run(other, "update t set n = n + 1, id = id + 10000 where id % 2 = 0")
         await run(other, "update t set n = n + 1 where id > 10000")
         await run(other, "delete from t where id % 3 = 0")
+        await store.membership.renew()
         garbage.collect()
-        for participant in list(node.instance.store.router.shards):
-            await garbage.sweep(participant)
+        for leader in list(store.services.leaders.led.values()):
+            await garbage.sweep(leader)
         expected = await run(other, "select * from t order by id")
     await altering
     assert await run(other, "select * from t order by id") == expected
     await indexes_agree(node, session)
+    await store.membership.renew()
     garbage.collect()
     assert garbage.collected
 

@@ -9,7 +9,6 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
-from shardforge.sql.catalog import store
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill import rewrite
 from shardforge.sql.ddl.backfill.writer import BulkWriter
@@ -86,7 +85,7 @@ async def test_what_a_failure_leaves_is_removed_soon(
     node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert node.instance is not None
-    monkeypatch.setattr(store, "PURGE_PAUSE_SECONDS", 0)
+    monkeypatch.setattr("shardforge.sql.catalog.purge.PAUSE_SECONDS", 0)
     begun = watched(monkeypatch)
     async with after_the_copy(monkeypatch).beside(session, WIDEN) as altering:
         altering.cancel()
@@ -206,11 +205,12 @@ async def test_a_writer_that_wants_the_table_for_itself_is_a_deadlock(node: Node
     writer = session_of(node)
     await run(writer, "begin")
     await run(writer, "update t set n = 5 where id = 6")
-    altering = asyncio.create_task(run(session, WIDEN))
+    altering = asyncio.create_task(failure(session, WIDEN))
     await waiting(node, TableLockMode.ACCESS_EXCLUSIVE)
-    assert (await failure(writer, "alter table t add x int")).sqlstate == "40P01"
+    await run(writer, "alter table t add x int")
+    assert (await altering).sqlstate == "40P01"  # it is the younger one
     await run(writer, "rollback")
-    await altering
+    await run(session, WIDEN)
     await indexes_agree(node, session)
 
 

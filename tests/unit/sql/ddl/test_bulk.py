@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.catalog import store
+from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.ddl.backfill.writer import BATCH
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, running_node, session_of
@@ -96,7 +96,7 @@ def test_rows_that_numbers_name_can_be_changed_in_the_transaction_that_made_them
 def test_an_index_keeps_its_entries_when_what_a_failed_attempt_wrote_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(store, "PURGE_PAUSE_SECONDS", 3600)  # removed when the test says so
+    monkeypatch.setattr("shardforge.sql.catalog.purge.PAUSE_SECONDS", 3600)  # removed when the test says so
 
     async def scenario(session: Session) -> None:
         scanned = await run(session, "SELECT a FROM t")
@@ -105,7 +105,7 @@ def test_an_index_keeps_its_entries_when_what_a_failed_attempt_wrote_is_removed(
         await refusal(session, "CREATE UNIQUE INDEX u ON t (a)")
         await run(session, f"UPDATE t SET a = {last} WHERE c = 1")
         await run(session, "CREATE UNIQUE INDEX u ON t (a)")
-        await session.instance.catalog.purge_dropped()
+        await Purger(session.instance.catalog, session.instance.store).purge()
         assert await run(session, "SELECT count(*) FROM t WHERE a BETWEEN 1 AND 3") == [(3,)]
 
     play(scenario)

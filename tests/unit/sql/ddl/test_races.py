@@ -24,7 +24,7 @@ async def test_the_outcome_of_who_takes_the_name_is_waited_for(statement: str, e
         await run(one, "CREATE TABLE n (a int)")
         await run(one, "INSERT INTO n VALUES (7)")
         creating = asyncio.ensure_future(run(other, statement))
-        while not one.instance.store.locks.waiting:  # noqa: ASYNC110 - another task's
+        while not one.coordinator.waits:  # noqa: ASYNC110 - another task's
             await asyncio.sleep(0)
         await run(one, end)
         await creating

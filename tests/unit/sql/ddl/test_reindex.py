@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.node import Node
+from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.session.session import Session
 from shardforge.txn.coordinator import Isolation
 from tests.asynchronous import given_by
@@ -39,7 +40,7 @@ async def test_a_wrong_index_is_right_afterwards(node: Node, session: Session, *
     await run(session, sql)
     await indexes_agree(node, session)
     assert node.instance is not None
-    while await node.instance.catalog.purge_dropped():
+    while await Purger(node.instance.catalog, node.instance.store).purge():
         pass
     await indexes_agree(node, session)
     await nothing_is_held(node)
@@ -105,7 +106,7 @@ async def test_a_rollback_leaves_the_old_entries(node: Node, session: Session) -
     await run(session, "reindex index t_n")
     await run(session, "rollback")
     assert node.instance is not None
-    while await node.instance.catalog.purge_dropped():
+    while await Purger(node.instance.catalog, node.instance.store).purge():
         pass
     await indexes_agree(node, session)
 

@@ -9,7 +9,6 @@ import pytest
 
 from tests.pairs import pair
 from tests.peers import until
-from tests.unit.sql.remote.test_loans import somebody_waits
 
 
 async def simple(client):
@@ -54,7 +53,7 @@ async def test_it_has_the_new_column(read, at_leader):
             await client.execute("SELECT FROM t")
             await altering.execute("BEGIN; ALTER TABLE t ADD n int DEFAULT 7")
             reading = asyncio.create_task(read(client))
-            await until(lambda: somebody_waits(both) or reading.done())
+            await until(lambda: both.somebody_waits() or reading.done())
             await altering.execute("COMMIT")
             assert await reading == [(1, 7)]
             assert await simple(client) == [(1, 7)]

@@ -260,8 +260,7 @@ async def test_like_copies_what_is_asked_for(bench: Bench):
 @given_by(on_bench)
 async def test_the_catalog_is_there_again_after_a_restart(bench: Bench):
     await bench.run("CREATE SCHEMA s; CREATE TABLE s.t (a int PRIMARY KEY); CREATE ROLE bob PASSWORD 'x'")
-    reopened = type(bench.store)(bench.store.coordinator)
-    await reopened.load()
+    reopened = await type(bench.store).open(bench.base, {})
     again = reopened.current("shardforge")
     assert again.relation("s", "t") == bench.catalog.relation("s", "t")
     bob = again.role_named("bob")

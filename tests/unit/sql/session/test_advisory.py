@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.node import Node
-from shardforge.sql.session import advisory
+from shardforge.sql.session.cluster import advisory_table
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, running_node, session_of
@@ -32,9 +32,9 @@ def play(scenario: Scenario) -> None:
             for session in (one, two, three):
                 await session.close()
             assert node.instance is not None
-            node.instance.advisory.check()
+            node.instance.advisory.table.locks.check()
             assert not len(node.instance.advisory)
-            assert not node.instance.store.coordinator.waits.sessions
+            assert not len(node.instance.advisory.table.locks)
 
     run_on("asyncio", body)
 
@@ -174,19 +174,15 @@ async def test_databases_have_their_own_locks(node: Node, one: Session, two: Ses
 async def test_nothing_is_granted_where_another_node_may_serve(
     _: Node, one: Session, two: Session, three: Session, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Lost:
-        held = False
+    async def no_lease() -> None:
+        raise ConsensusError("this node cannot reach a majority of the cluster")
 
-        async def wait(self) -> None:
-            if not self.held:
-                raise ConsensusError("this node does not lead the cluster any more")
-
-    coordinator, lease = one.instance.store.coordinator, Lost()
+    membership = one.instance.membership
     await run(one, "SELECT pg_advisory_lock(1)")
     waiting = await begin_waiting(two, "SELECT pg_advisory_lock(1)")
     with monkeypatch.context() as patch:
-        patch.setattr(coordinator, "_lease", lease)
-        patch.setattr(coordinator, "_lease_held", lambda: lease.held)
+        patch.setattr(membership, "wait", no_lease)
+        patch.setattr(membership, "held", lambda: False)
         for function in ("pg_advisory_lock", "pg_try_advisory_xact_lock_shared"):
             assert (await failure(three, f"SELECT {function}(2)")).sqlstate == "57P03"
         await run(one, "SELECT pg_advisory_unlock(1)")
@@ -199,7 +195,7 @@ async def test_nothing_is_granted_where_another_node_may_serve(
 async def test_there_is_a_limit(
     _: Node, one: Session, two: Session, three: Session, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(advisory, "LOCKS_MAX", 2)
+    monkeypatch.setattr(advisory_table, "LOCKS_MAX", 2)
     await run(one, "SELECT pg_advisory_lock(1), pg_advisory_lock(2), pg_advisory_lock(1)")
     assert (await failure(two, "SELECT pg_try_advisory_lock(3)")).sqlstate == "53200"
     await run(one, "SELECT pg_advisory_unlock(2)")

@@ -10,8 +10,8 @@ import pytest
 from shardforge.adapters.clock import SystemClock
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.sql.session.session import Session
-from shardforge.txn.timestamps import WINDOW_US
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of
 

@@ -14,11 +14,11 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.shard.leader.leader import Leader
 from shardforge.sql.session.session import Session
 from shardforge.storage.damage import DamageError
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn import feed as feeds
-from shardforge.txn.participant import Participant
+from shardforge.txn import subscription
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, open_feeds, run, running_node, session_of
 
@@ -116,7 +116,7 @@ def test_totals_rebuilt_from_a_feed_are_the_tables(
     hints_max: int, layout: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Transfers by several writers; the feed begins with them, and at times does not read for a while."""
-    monkeypatch.setattr(feeds, "HINTS_MAX", hints_max)
+    monkeypatch.setattr(subscription, "HINTS_MAX", hints_max)
 
     async def scenario(node: Node, session: Session) -> None:
         chance = random.Random(4)
@@ -161,7 +161,7 @@ def test_totals_rebuilt_from_a_feed_are_the_tables(
 async def test_many_more_changes_than_it_remembers(
     node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(feeds, "HINTS_MAX", 20)
+    monkeypatch.setattr(subscription, "HINTS_MAX", 20)
 
     since = await now(node)
     for first in range(0, 300, 30):
@@ -179,7 +179,7 @@ async def test_a_feed_that_meets_damage_goes_on_where_another_node_leads(
     assert node.host is not None, "running"
     damages: list[DamageError] = []
 
-    async def replaced(self: Participant, damage: DamageError) -> None:
+    async def replaced(self: Leader, damage: DamageError) -> None:
         damages.append(damage)
         engine = self.replica.engine
         assert isinstance(engine, MemoryEngine)
@@ -188,7 +188,7 @@ async def test_a_feed_that_meets_damage_goes_on_where_another_node_leads(
     since = await now(node)
     await run(session, "INSERT INTO t SELECT i, 0 FROM generate_series(1, 500) i")
     await run(session, "UPDATE t SET v = 1 WHERE id % 2 = 0")
-    monkeypatch.setattr(Participant, "replaced", replaced)
+    monkeypatch.setattr(Leader, "replaced", replaced)
     for replica in node.host.replicas[1:]:
         engine = replica.engine
         assert isinstance(engine, MemoryEngine)

@@ -11,7 +11,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
-from shardforge.shard.pending import PendingCommit
+from shardforge.shard.leader.marks import PendingCommit
 from shardforge.sql.bulk import jobs, sources
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.backfill.by_rows import row_writer
@@ -59,7 +59,7 @@ async def agree(session: Session, values: int = VALUES) -> None:
 def by_files(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Entries come as files, in runs of few rows; how many files each run was."""
     monkeypatch.setattr(by_workers, "ROWS_MIN", 1)
-    monkeypatch.setattr(jobs, "BLOCK_ROWS", 50)
+    monkeypatch.setattr("shardforge.sql.bulk.stored.BLOCK_ROWS", 50)
     monkeypatch.setattr(jobs, "RUN_BYTES", 3000)
     return written_files(monkeypatch, jobs.Copying)
 

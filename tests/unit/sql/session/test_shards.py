@@ -14,7 +14,7 @@ from shardforge.sql.session.commands.shard_view import printed
 from shardforge.txn.shards.shardmap import load_rows, sticky_of
 from shardforge.txn.store import Store
 from tests.inprocess import MEMORY, run, running_node, session_of
-from tests.unit.node.test_serving_terms import until
+from tests.three_nodes import until
 
 FOUR_SHARDS = replace(MEMORY, sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=4))
 

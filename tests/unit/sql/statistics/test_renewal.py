@@ -17,6 +17,7 @@ from shardforge.sql.statistics import renewal
 from shardforge.sql.statistics.sampling import Sample, Sampler
 from shardforge.testing import cluster
 from tests.inprocess import MEMORY, run, run_script, running_node, session_of
+from tests.peers import until
 
 RENEWING = replace(MEMORY, sql=Config().sql)
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, kind int)"
@@ -153,17 +154,17 @@ async def test_statistics_outlive_a_restart_and_missed_changes_are_found(tmp_pat
 
 def test_every_node_has_the_statistics_and_open_transactions_go_on() -> None:
     with cluster(3, replace(Config(), columns=replace(Config().columns, enabled=False))) as made:
-        leader = made._running[made.serving]
-        gateway = next(number for number in made.nodes if number != made.serving)
-        with psycopg.connect(made.node_dsn(gateway), autocommit=True, prepare_threshold=0) as client:
+        controller = made._running[made.serving]
+        other = next(number for number in made.nodes if number != made.serving)
+        with psycopg.connect(made.node_dsn(other), autocommit=True, prepare_threshold=0) as client:
             client.execute(TABLE)
             with client.transaction():
                 client.execute("INSERT INTO t VALUES (%s, 0)", (0,))
-                assert made._do(rows_after(leader, rows(1, 500))) == 500
+                made._do(renewed(controller, rows(1, 500)))
+                made._do(until(lambda: controller.instance.catalog.statistics))  # another node may lead the shard
+                assert made._do(rows_after(controller)) == 500
                 client.execute("INSERT INTO t VALUES (%s, 0)", (-1,))
-            for _ in range(3):  # the first statement hears of them, and the second brings the copy up to date
-                assert client.execute("SELECT kind FROM t WHERE id = -1").fetchall() == [(0,)]
-            remote = made._running[gateway].sessions.remote
-            assert remote is not None
-            copy = remote.catalog.current("shardforge")
-            assert copy.statistics_of(copy.table("public", "t")) == made._do(renewed(leader))
+            assert client.execute("SELECT kind FROM t WHERE id = -1").fetchall() == [(0,)]
+            instance, found = made._running[other].instance, made._do(renewed(controller))
+            assert instance is not None
+            made._do(until(lambda: list(instance.catalog.statistics.values()) == [found]))

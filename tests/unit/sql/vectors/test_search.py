@@ -351,25 +351,27 @@ async def test_a_restart_reads_the_graph_from_its_file(tmp_path: Path, monkeypat
     assert not file.exists()
 
 
-def test_every_node_uses_the_index_and_so_does_the_next_leading_node() -> None:
+def test_every_node_uses_the_index_also_after_the_controller_is_lost() -> None:
     scans = "select idx_scan from pg_stat_user_indexes where indexrelname = 'i'"
     with cluster(nodes=3) as made:
         with psycopg.connect(made.dsn, autocommit=True) as connection:
             connection.execute("create extension vector; create table t (id int primary key, tenant int, v vector(4))")
             connection.execute(f"create index i on t using hnsw (v vector_l2_ops); {FILL}".encode())
         for number in (-1, -2):
-            leading = made.serving
-            instance = made._running[leading].instance
+            controller = made.serving
+            other = next(node for node in made.nodes if node != controller)
+            instance = made._running[other].instance
             assert instance is not None
             assert instance.vectors is not None
-            made._do(instance.vectors.settled())
-            other = next(node for node in made.nodes if node != leading)
             with psycopg.connect(made.node_dsn(other), autocommit=True) as connection:
                 query = "select id from t order by v <-> %s limit 1"
+                connection.execute(query, ("[0,0,0,0]",))  # the first search has the index built
+                made._do(instance.vectors.settled())
+                [(before,)] = connection.execute(scans).fetchall()
                 with connection.transaction():
                     connection.execute("insert into t values (%s, 0, %s)", (number, f"[{number},7,7,7]"))
                     assert connection.execute(query, (f"[{number},7,7,7]",)).fetchall() == [(number,)]
                 assert connection.execute(query, (f"[{number},7,7,7]",)).fetchall() == [(number,)]
-                assert connection.execute(scans).fetchall() == [(2,)]
+                assert connection.execute(scans).fetchall() == [(before + 2,)]
             if number == -1:
-                made.stop(leading)
+                made.stop(controller)

@@ -1,6 +1,6 @@
 """Copying the rows of a table into new storage, or into a new index, by a worker: see `sql.bulk`.
 
-The worker reads copies of the shards' engines, which cost no more than some links. So this process does no work a row.
+The worker reads copies of the shards (`sql.bulk.sources`), so this process decodes no row.
 """
 
 from __future__ import annotations
@@ -8,22 +8,24 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from itertools import pairwise
 from typing import Any, Final, TypeVar
 
 from shardforge.ids import Timestamp
+from shardforge.shard.leader.messages import Close
+from shardforge.sql.bulk.amounts import by_shard
 from shardforge.sql.bulk.convertible import CONVERTIBLE
-from shardforge.sql.bulk.messages import CopyRequest, MadeFile, Progress, Seen, Sorted, Twice
-from shardforge.sql.bulk.sources import Span, applied, engine_copies, estimated_rows, local_shards
+from shardforge.sql.bulk.messages import CopyRequest, MadeFile, Progress, Seen, ShardCopy, Sorted, Twice
+from shardforge.sql.bulk.sources import engine_copies, estimated_rows, spans_from
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Index, Table
-from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.keyspace import IndexSpace, Span
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.storage.estimation import cuts_of_span
-from shardforge.txn.bulk.ingest import moment
-from shardforge.txn.bulk.pieces import RefusedError
+from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Isolation, Transaction
 
 INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
@@ -32,6 +34,8 @@ ROWS_MIN: Final = 20_000
 """Fewer are written one by one sooner than a worker has begun."""
 ROWS_A_WORKER: Final = 200_000
 """With so many more another worker begins, if there is one."""
+FETCH_BYTES: Final = 32 << 20
+"""A run of a concurrent build fetches so much from other nodes. The next run reads at a later timestamp."""
 
 T = TypeVar("T")
 
@@ -65,8 +69,8 @@ async def copy_by_files(
     if transaction.streamed is not None or any(transaction.writes.touches(start, end) for start, end in spans):
         return False
     timestamp = await ddl.store.coordinator.oracle.next() if reading is None else reading.as_of
-    for shard in local_shards(ddl.store.coordinator, spans) or ():
-        await applied(shard, spans, timestamp)  # else the rows of a large commit just now would not count
+    # Else the rows of a large commit just now would not count.
+    await ddl.store.coordinator.access.ask_over(spans, Close(timestamp, wait=True, spans=spans))
     numbered = not indexes and ROWID_COLUMN in dict(new.layouts[-1]) and ROWID_COLUMN not in dict(old.layouts[-1])
     parts = await _parts(ddl, old, workers_max=1 if numbered else workers.spare)
     if not parts:
@@ -77,8 +81,6 @@ async def copy_by_files(
         for part in parts:
             work = await stack.enter_async_context(await workers.take())
             copies = await engine_copies(ddl.store.coordinator, old, part, timestamp, work)
-            if copies is None:
-                return False
             jobs.append((work, copies, part))
         await writer.begin()
         if not all(await _together([copier.copy(*job) for job in jobs])):
@@ -88,7 +90,7 @@ async def copy_by_files(
         if await first.call("twice", *seen, kind=Twice | None) is not None:
             raise DuplicateKeyError
     if numbered:
-        await ddl.store.sequences.continue_rowids_after(new.storage_id, copier.rows)
+        await ddl.store.row_numbers.continue_rowids_after(new.storage_id, copier.rows)
     return True
 
 
@@ -98,13 +100,13 @@ async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Span]
     if rows < ROWS_MIN:
         return []
     spans, count = IndexSpace(table, table.indexes[0]).whole(), min(workers_max, max(1, rows // ROWS_A_WORKER))
-    shards = local_shards(ddl.store.coordinator, spans)
-    if count > 1 and len(spans) == 1 and shards:
+    if count > 1 and len(spans) == 1:
         [(start, end)] = spans
-        if len(shards) == 1:
-            cuts = cuts_of_span(shards[0].replica.engine, start, end, count)
-        else:
-            cuts = [shard.descriptor.span.start for shard in shards[1:]]
+        first, *others = by_shard(ddl.store.coordinator, spans)
+        cuts = [shard.descriptor.span.start for shard in others]
+        replica = ddl.store.coordinator.access.host.find(first.id)
+        if not cuts and replica is not None and replica.is_whole:
+            cuts = cuts_of_span(replica.engine, start, end, count)
         spans = list(pairwise([start, *cuts, end]))
     size = -(-len(spans) // count)
     return [spans[at : at + size] for at in range(0, len(spans), size)]
@@ -137,7 +139,7 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
         return False
     try:
         await _together([_fill(ddl, workers, (table, index), part, progress) for part in parts])
-    except (RefusedError, _LedByOthersError, DuplicateKeyError):
+    except DuplicateKeyError:
         return False
     return not index.unique or await _all_have_entries(ddl, table, index)
 
@@ -146,8 +148,8 @@ async def _fill(
     ddl: Ddl, workers: Workers, target: tuple[Table, Index], spans: Sequence[Span], progress: IndexProgress
 ) -> None:
     while spans:
-        at = await _fill_run(ddl, workers, target, spans, progress)
-        spans = [(max(start, at), end) for start, end in spans if at < end]
+        run = partial(_fill_run, ddl, workers, target, spans, progress)
+        spans = spans_from(spans, await repeated(ddl.store.coordinator, run))
 
 
 async def _fill_run(
@@ -155,23 +157,16 @@ async def _fill_run(
 ) -> bytes:
     """One run of entries, of rows in the spans, which ascend. Where the next one begins.
 
-    Raises: RefusedError, _LedByOthersError, DuplicateKeyError.
+    Raises: RefusedError, DuplicateKeyError.
     """
     table, index = target
     coordinator = ddl.store.coordinator
-    coordinator.check_room()
-    pinned = coordinator.oracle.last
+    pinned = coordinator.oracle.last  # below the moment's timestamp
     coordinator.snapshots.pin(pinned)
     try:
         entries = IndexSpace(table, index).whole()
         async with await workers.take() as work, moment(coordinator, entries) as now:
-            copies = (
-                None
-                if local_shards(ddl.store.coordinator, entries) is None
-                else await engine_copies(ddl.store.coordinator, table, spans, now.timestamp, work)
-            )
-            if copies is None:  # only the leader here knows what is being read here
-                raise _LedByOthersError
+            copies = await engine_copies(coordinator, table, spans, now.timestamp, work, FETCH_BYTES)
             numbers = (index.number,)
             await work.begin(
                 CopyRequest(copies, table, table, numbers, tuple(spans), now.timestamp, str(work.folder), work.plain)
@@ -187,7 +182,7 @@ async def _fill_run(
                 await now.link(
                     work.blocking, await work.call("write", now.timestamp, now.boundaries, kind=list[MadeFile])
                 )
-            return spans[-1][1] if found.done else found.last + b"\x00"
+            return copies[-1].end if found.done else found.last + b"\x00"
     finally:
         coordinator.snapshots.unpin(pinned)
 
@@ -207,10 +202,6 @@ async def _all_have_entries(ddl: Ddl, table: Table, index: Index) -> bool:
     finally:
         await reading.rollback()
     return rows == entries
-
-
-class _LedByOthersError(Exception):
-    """Another node leads one of the shards."""
 
 
 class _Copier:
@@ -234,7 +225,7 @@ class _Copier:
         self.rows = 0
         """Read so far."""
 
-    async def copy(self, work: Work, copies: tuple[str, ...], spans: Sequence[Span]) -> bool:
+    async def copy(self, work: Work, copies: tuple[ShardCopy, ...], spans: Sequence[Span]) -> bool:
         """The rows of some spans. False: one of them cannot be in the new table. Raises: DuplicateKeyError."""
         old, new = self._tables
         folder = str(work.folder)

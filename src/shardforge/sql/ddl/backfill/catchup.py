@@ -78,9 +78,9 @@ async def _exchange(
     reading = ddl.store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
     try:
         old = [decode(data) for data in before if data is not None]
-        gone = await _stored(ddl, reading, conversion, old)
+        gone = await _stored(reading, conversion, old)
         new = [decode(data) for data in after if data is not None]
-        come = await _to_store(ddl, reading, conversion, new, gone)
+        come = await _to_store(reading, conversion, new, gone)
     finally:
         await reading.rollback()
     writes: dict[bytes, bytes | None] = dict.fromkeys(gone.keys() - come.keys())
@@ -88,11 +88,11 @@ async def _exchange(
     await writer.change(writes)
 
 
-async def _stored(ddl: Ddl, reading: Transaction, conversion: Conversion, old: Iterable[Row]) -> dict[bytes, bytes]:
+async def _stored(reading: Transaction, conversion: Conversion, old: Iterable[Row]) -> dict[bytes, bytes]:
     """The stored pairs of these rows, index entries too."""
     stored: dict[bytes, bytes] = {}
     keys = [await conversion.key(source) for source in old]
-    for key, value in zip(keys, await _read(ddl, reading, keys), strict=True):
+    for key, value in zip(keys, await reading.get_many(keys), strict=True):
         assert value is not None, "the row was copied, or stored when it came"
         _, *entries = conversion.pairs(conversion.rows.decode(value))
         stored[key] = value
@@ -101,7 +101,6 @@ async def _stored(ddl: Ddl, reading: Transaction, conversion: Conversion, old: I
 
 
 async def _to_store(
-    ddl: Ddl,
     reading: Transaction,
     conversion: Conversion,
     new: Iterable[Row],
@@ -118,13 +117,8 @@ async def _to_store(
             come[pair.key] = pair.value
             if pair.unique and pair.key not in gone:
                 doubtful[pair.key] = (pair, row)
-    for key, value in zip(doubtful, await _read(ddl, reading, list(doubtful)), strict=True):
+    for key, value in zip(doubtful, await reading.get_many(list(doubtful)), strict=True):
         if value is not None:
             pair, row = doubtful[key]
             raise conversion.duplicate(pair.by, row)
     return come
-
-
-async def _read(ddl: Ddl, reading: Transaction, keys: Sequence[bytes]) -> list[bytes | None]:
-    await ddl.store.coordinator.fetch(keys)  # those of other nodes' shards together
-    return await reading.get_many(keys)

@@ -71,7 +71,7 @@ class Conversion:
         row = tuple([function(source) for function in self._functions])
         at = self.numbered
         if at >= 0:
-            number = await self._ddl.store.sequences.rowid(self.new.storage_id)
+            number = await self._ddl.store.row_numbers.rowid(self.new.storage_id)
             row = (*row[:at], number, *row[at + 1 :])
         for position, name in self._required:
             if row[position] is None:

@@ -21,7 +21,7 @@ from shardforge.sql.ddl.backfill.catchup import catch_up
 from shardforge.sql.ddl.backfill.conversion import Conversion, copied_columns, copy
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
-from shardforge.txn.feed import COALESCE_SECONDS, Feed
+from shardforge.txn.feed import Feed
 
 ROWS_UNDER_THE_LOCK: Final = 1000
 """A table of no more rows is rewritten under the lock: it takes less than a round beside writers."""
@@ -56,7 +56,7 @@ async def rewrite(ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate |
         await copy(ddl, conversion, writer)
     await writer.finish()
     if conversion.numbered < 0 and ROWID_COLUMN in conversion.rows.position:
-        await ddl.store.sequences.continue_rowids(new.storage_id, old.storage_id or old.id)
+        await ddl.store.row_numbers.continue_rowids(new.storage_id, old.storage_id or old.id)
     await ddl.mark_dropped(old)
     await ddl.put(new)
     return new
@@ -74,7 +74,7 @@ async def _copy_beside_writers(ddl: Ddl, conversion: Conversion, writer: BulkWri
     """As `copy`, and the table is locked exclusively from a moment in it on."""
     coordinator = ddl.store.coordinator
     space = IndexSpace(conversion.old, conversion.old.indexes[0])
-    feed = Feed(coordinator, space.whole(), space.owner(), coordinator.oracle.last)
+    feed = await Feed.open(coordinator, space)
     try:
         reading = coordinator.begin_past(feed.position)
         try:
@@ -86,10 +86,6 @@ async def _copy_beside_writers(ddl: Ddl, conversion: Conversion, writer: BulkWri
             if await catch_up(ddl, feed, conversion, writer) <= LAST_ROUND_CHANGES:
                 break
         await ddl.lock_exclusively(conversion.old)
-        last = await coordinator.oracle.next()
-        while feed.position < last:
-            await catch_up(ddl, feed, conversion, writer)
-            if feed.position < last:  # a commit is known to its client and not applied everywhere
-                await feed.wait(COALESCE_SECONDS)
+        await catch_up(ddl, feed, conversion, writer)
     finally:
         feed.close()

@@ -19,7 +19,7 @@ from shardforge.sql.bulk.messages import MadeFile, Sorted, Twice
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.catalog.store import put_locked
+from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.bulk.ingest import ingest
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy

@@ -114,7 +114,7 @@ async def mark_populated(ddl: Ddl, table: Table, *, populated: bool) -> Table:
 async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]]) -> None:
     """Delete and insert what makes the difference between the stored rows and these. Raises: 21000, 23505."""
     target = Target(ChangePlanner(ddl.catalog).of_table(table))
-    writer, numbers = target.writer, ddl.store.sequences
+    writer, numbers = target.writer, ddl.store.row_numbers
     identities = Pile(writer.encode((*row, 0)) for row in each(rows))
     wanted = table_for(len(rows))
     gone: list[Changed] = Pile()

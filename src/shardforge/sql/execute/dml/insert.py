@@ -10,6 +10,7 @@ from shardforge.errors import DatabaseError
 from shardforge.scheduler.chunks import Pile
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
+from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, chunks
 from shardforge.sql.execute.dml.conflict import Conflict
@@ -19,16 +20,12 @@ from shardforge.sql.execute.dml.returning import Returning, result_layout
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Target
-from shardforge.sql.execute.dml.triggers import INSERT
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.execute.fastpath.firstlock import FirstLock
 from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
-from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.operators import ValuesScan
 from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.plan import nodes
-from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
@@ -63,6 +60,7 @@ class RowMaker:
         if statement.condition is not None:
             self._condition = compile_expression(statement.condition, writer.layout)
         self._storage_id = table.storage_id or table.id
+        self._hashed = table.sharding.kind == "hash"
 
     def passing(self, rows: Sequence[Row], run: Run) -> Sequence[int]:
         """The offsets of the rows for which COPY's condition holds."""
@@ -84,10 +82,19 @@ class RowMaker:
         if not self._defaults and not self.numbered:
             return [tuple(pick((*row, None))) for row in sources]
         made: list[Row] = []
-        for row in sources:
-            extra = [default((), run) for default in self._defaults]
-            number = await self._row_number(run) if self.numbered else None
-            made.append(tuple(pick((*row, *extra, None, number))))
+        numbers = run.exec.row_numbers if self.numbered else None
+        near = run.exec.transaction if self._hashed and len(sources) <= NEAR_ROWS_MAX else None
+        spares = run.exec.session.sequences.spares if self._default_may_wait and len(sources) > 1 else None
+        try:
+            for row in sources:
+                if spares is not None:  # so one message fetches a sequence's values for all rows
+                    spares.rows = len(sources) - len(made)
+                extra = [default((), run) for default in self._defaults]
+                number = None if numbers is None else await numbers.rowid(self._storage_id, near)
+                made.append(tuple(pick((*row, *extra, None, number))))
+        finally:
+            if spares is not None:
+                spares.rows = 0
         return made
 
     def one_row(self, source: Function, returning: Returning | None) -> OneRow | None:
@@ -101,27 +108,6 @@ class RowMaker:
         return InsertOne(
             source, self._defaults, self._pick, numbered, target, None if returning is None else returning.single
         )
-
-    def first_lock(self, source: Function) -> FirstLock | None:
-        """The key of one row of VALUES, unless a default or a trigger has a part in it."""
-        writer = self._target.writer
-        key = [writer.position[attnum] for attnum in (*writer.key_columns, *writer.primary.shard_key)]
-        if self.numbered or self._target.has_before(INSERT) or any(self._order[place] >= self._width for place in key):
-            return None
-        pick, row_key, missing = self._pick, writer.row_key, (None,) * (len(self._defaults) + 2)
-
-        def key_of(ctx: Parameters) -> bytes | None:
-            row = pick((*source((), ctx), *missing))
-            return None if any(row[place] is None for place in key) else row_key(row)
-
-        return FirstLock(LockStrength.UPDATE, WaitPolicy.NEW, key_of)
-
-    async def _row_number(self, run: Run) -> int:
-        numbers = run.exec.row_numbers
-        assert numbers is not None, "a session with tables has row numbers"
-        while (number := numbers.take_rowid(self._storage_id)) is None:
-            await numbers.reserve_rowids(self._storage_id)
-        return number
 
 
 class Insert(TableOperator):
@@ -152,11 +138,8 @@ class Insert(TableOperator):
             or any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
         )
         single = self._source.single if isinstance(self._source, ValuesScan) else None
-        if single is not None:
-            if node.change.partitions is None:
-                self.first_lock = self._maker.first_lock(single)
-            if self._conflict is None and tests == NO_TESTS:
-                self.one_row = self._maker.one_row(single, self._returning)
+        if single is not None and self._conflict is None and tests == NO_TESTS:
+            self.one_row = self._maker.one_row(single, self._returning)
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were inserted or updated, the RETURNING rows)."""

@@ -20,6 +20,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
+from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
 from shardforge.sql.execute.constraints.basic import PartitionRules
 from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import picker
@@ -88,9 +89,9 @@ class Partition:
         if self._number is not None:
             numbers = run.exec.row_numbers
             assert numbers is not None, "a session with tables has row numbers"
+            is_placed = self.target.table.sharding.kind == "hash" and len(made) <= NEAR_ROWS_MAX
             for offset, row in enumerate(made):
-                while (number := numbers.take_rowid(self._storage_id)) is None:
-                    await numbers.reserve_rowids(self._storage_id)
+                number = await numbers.rowid(self._storage_id, run.exec.transaction if is_placed else None)
                 made[offset] = (*row[: self._number], number, *row[self._number + 1 :])
         return await self.target.insert(made, run, numbered=self._number is not None)
 

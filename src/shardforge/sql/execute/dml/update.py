@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import closing
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.scheduler.chunks import Pile
@@ -25,7 +24,6 @@ from shardforge.sql.execute.dml.returning import Returning, result_layout
 from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.fastpath.firstlock import FirstLock
 from shardforge.sql.execute.fastpath.onerow import DeleteByKey, OneRow, UpdateByKey, has_plain_entries
 from shardforge.sql.execute.locking import Restart
 from shardforge.sql.execute.rows import acts, may_wait
@@ -66,13 +64,6 @@ class LockedSource:
         if scan is None or not scan.access.single or scan.may_wait:
             return None
         return scan if returning is None or returning.single is not None else None
-
-    def first_lock(self) -> FirstLock | None:
-        """The one row that there can be, where the parameters tell which."""
-        scan = self.scan
-        if scan is None or not scan.access.single or scan.filter is not None:
-            return None
-        return FirstLock(self._strength, WaitPolicy.EXISTING, partial(scan.access.key, ()))
 
     async def rows(self, run: Run, *, in_turn: bool = False) -> list[tuple[bytes, Row]]:
         """(row key, source row). Raises: Restart when a row has changed since the snapshot.
@@ -233,7 +224,6 @@ class Update(TableOperator):
         )
 
         self.one_row = self._by_key() if tests == NO_TESTS else None
-        self.first_lock = self._source.first_lock()
 
     def _by_key(self) -> OneRow | None:
         scan, target = self._source.by_key(self._returning), self.target
@@ -305,7 +295,6 @@ class Delete(TableOperator):
         self._places = [layout[statement.row[attnum]] for attnum in self.target.writer.attnums]
         self._returning = None if statement.returning is None else Returning(node, layout, compiler)
         self.one_row = self._by_key()
-        self.first_lock = self._source.first_lock()
 
     def _by_key(self) -> OneRow | None:
         scan, target = self._source.by_key(self._returning), self.target

@@ -244,6 +244,7 @@ class InsertOne(OneRow):
         "_completed",
         "_defaults",
         "_encode",
+        "_hashed",
         "_pick",
         "_row_key",
         "_source",
@@ -269,6 +270,7 @@ class InsertOne(OneRow):
         self._defaults = list(defaults)
         self._pick = pick
         self._storage_id = numbered
+        self._hashed = target.table.sharding.kind == "hash"
         self._table = target.table.id
         self._completed: Callable[[Row, Any], Row] = target.rules.completed
         self._row_key: Callable[[Row], bytes] = target.writer.row_key
@@ -282,7 +284,7 @@ class InsertOne(OneRow):
         if self._storage_id is not None:
             numbers = context.row_numbers
             assert numbers is not None, "a session with tables has row numbers"
-            number = numbers.take_rowid(self._storage_id)
+            number = numbers.take_rowid(self._storage_id, transaction if self._hashed else None)
             if number is None:
                 return None
         ctx = Parameters(context, params)

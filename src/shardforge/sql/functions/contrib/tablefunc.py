@@ -26,7 +26,7 @@ Texts: TypeAlias = Sequence[str | None]
 Read: TypeAlias = Callable[..., Iterator[tuple[Any, ...]]]
 
 
-@implements("normal_rand", context=True, needs_leader=True)
+@implements("normal_rand", context=True)
 def normal_rand(context: EvalContext, count: int, mean: float, deviation: float) -> Iterator[float]:
     """Random numbers, normally distributed."""
     if count < 0:
@@ -128,4 +128,4 @@ def _without_columns(*args: Any) -> Any:
     )
 
 
-implements("crosstab", "crosstab_hash", "connectby_text", "connectby_text_serial", needs_leader=True)(_without_columns)
+implements("crosstab", "crosstab_hash", "connectby_text", "connectby_text_serial")(_without_columns)

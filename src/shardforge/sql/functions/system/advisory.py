@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 
@@ -23,20 +22,9 @@ def _number(parts: tuple[int, ...]) -> tuple[int, int, int]:
     return parts[0] & _MASK, parts[1] & _MASK, 2
 
 
-def _take(context: EvalContext, number: tuple[int, int, int], *, shared: bool, transactional: bool) -> bool:
-    """Try to take a lock, once this node is known to be the one that grants them."""
-    instance = context.session.instance
-    coordinator = instance.store.coordinator
-    while not (instance.claims.grants and coordinator.serves()):
-        wait_here(coordinator.wait_serving() if instance.claims.grants else instance.claims.settle())
-    return bool(context.session.advisory.try_acquire(number, shared=shared, transactional=transactional))
-
-
 def _lock(*, shared: bool, transactional: bool) -> Callable[..., str]:
     def lock(context: EvalContext, *parts: int) -> str:
-        number = _number(parts)
-        if not _take(context, number, shared=shared, transactional=transactional):
-            wait_here(context.session.advisory.acquire(number, shared=shared, transactional=transactional))
+        context.session.advisory.acquire(_number(parts), shared=shared, transactional=transactional, waits=True)
         return ""
 
     return lock
@@ -44,8 +32,8 @@ def _lock(*, shared: bool, transactional: bool) -> Callable[..., str]:
 
 def _try_lock(*, shared: bool, transactional: bool) -> Callable[..., bool]:
     def try_lock(context: EvalContext, *parts: int) -> bool:
-        number = _number(parts)
-        return _take(context, number, shared=shared, transactional=transactional)
+        locks, number = context.session.advisory, _number(parts)
+        return bool(locks.acquire(number, shared=shared, transactional=transactional, waits=False))
 
     return try_lock
 
@@ -60,7 +48,7 @@ def _unlock(*, shared: bool) -> Callable[..., bool]:
 
 def _register(name: str, function: Callable[..., object]) -> None:
     """For one bigint and for two integers."""
-    implements(f"{name}_int8", f"{name}_int4", context=True, needs_leader=True)(function)
+    implements(f"{name}_int8", f"{name}_int4", context=True)(function)
 
 
 for _shared, _mode in ((False, ""), (True, "_shared")):
@@ -76,7 +64,7 @@ for _shared, _mode in ((False, ""), (True, "_shared")):
     _register(f"pg_advisory_unlock{_mode}", _unlock(shared=_shared))
 
 
-@implements("pg_advisory_unlock_all", context=True, needs_leader=True)
+@implements("pg_advisory_unlock_all", context=True)
 def pg_advisory_unlock_all(context: EvalContext) -> str:
     """Give back all locks of the session."""
     context.session.advisory.release_all()

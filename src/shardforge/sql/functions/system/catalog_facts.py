@@ -36,14 +36,14 @@ _OF_COLUMN: Final = {
 }
 
 
-@implements("pg_indexam_has_property", needs_leader=True)
+@implements("pg_indexam_has_property")
 def pg_indexam_has_property(method: int, name: str) -> bool | None:
     """Whether indexes of a method can do something."""
     found = _OF_METHOD.get(abridged(name).lower())
     return None if found is None or method not in _METHODS else _METHODS[method] in found
 
 
-@implements("pg_index_has_property", context=True, needs_leader=True)
+@implements("pg_index_has_property", context=True)
 def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | None:
     """Whether an index can do something."""
     index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
@@ -51,7 +51,7 @@ def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | N
     return None if found is None or index is None else index.method in found
 
 
-@implements("pg_index_column_has_property", context=True, needs_leader=True)
+@implements("pg_index_column_has_property", context=True)
 def pg_index_column_has_property(context: EvalContext, oid: int, column: int, name: str) -> bool | None:
     """Whether a column of an index is ordered so, or can be used so."""
     index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
@@ -73,7 +73,7 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
     return None if found is None else index.method in found
 
 
-@implements("pg_available_extensions", needs_leader=True)
+@implements("pg_available_extensions")
 def pg_available_extensions() -> Iterator[tuple[str, str, str]]:
     """(name, version, comment) of what CREATE EXTENSION takes."""
     yield "plpgsql", "1.0", "PL/pgSQL procedural language"
@@ -86,14 +86,14 @@ def pg_available_extensions() -> Iterator[tuple[str, str, str]]:
 _UPDATE, _INSERT, _DELETE = 4, 8, 16
 
 
-@implements("pg_relation_is_updatable", context=True, needs_leader=True)
+@implements("pg_relation_is_updatable", context=True)
 def pg_relation_is_updatable(context: EvalContext, oid: int, include_triggers: bool) -> int:
     """The bits of UPDATE, INSERT and DELETE, for those that the relation takes."""
     events: str = context.catalog.writable(oid, 0, include_triggers)
     return sum(bit for letter, bit in (("u", _UPDATE), ("i", _INSERT), ("d", _DELETE)) if letter in events)
 
 
-@implements("pg_column_is_updatable", context=True, needs_leader=True)
+@implements("pg_column_is_updatable", context=True)
 def pg_column_is_updatable(context: EvalContext, oid: int, column: int, include_triggers: bool) -> bool:
     """Whether a column can be updated, and its rows be deleted."""
     return column > 0 and {"u", "d"} <= set(context.catalog.writable(oid, column, include_triggers))
@@ -107,7 +107,7 @@ def _count(source: str, name: str) -> None:
         count: int = getattr(context.session.instance.usage.of(oid), name)
         return count
 
-    implements(source, context=True, needs_leader=True)(ask)
+    implements(source, context=True)(ask)
 
 
 for _source, _name in (
@@ -125,7 +125,7 @@ def _sampled(name: str, unknown: int | None) -> None:
         table = context.catalog.snapshot.table_by_id(oid)
         return unknown if table is None else getattr(context.session.virtual_context().analysis_metrics(table), name)
 
-    implements(f"pg_stat_get_{name}", context=True, needs_leader=True)(ask)
+    implements(f"pg_stat_get_{name}", context=True)(ask)
 
 
 for _name in ("mod_since_analyze", "analyze_count", "autoanalyze_count"):
@@ -142,8 +142,8 @@ def _rows(context: EvalContext, oid: int) -> tuple[int, int]:
     return found
 
 
-implements("pg_stat_get_live_tuples", context=True, needs_leader=True)(lambda context, oid: _rows(context, oid)[0])
-implements("pg_stat_get_dead_tuples", context=True, needs_leader=True)(lambda context, oid: _rows(context, oid)[1])
+implements("pg_stat_get_live_tuples", context=True)(lambda context, oid: _rows(context, oid)[0])
+implements("pg_stat_get_dead_tuples", context=True)(lambda context, oid: _rows(context, oid)[1])
 implements(
     "pg_stat_get_tuples_hot_updated",
     "pg_stat_get_ins_since_vacuum",
@@ -151,10 +151,8 @@ implements(
     "pg_stat_get_blocks_hit",
     "pg_stat_get_vacuum_count",
     "pg_stat_get_autovacuum_count",
-    needs_leader=True,
 )(lambda oid: 0)
 implements(
     "pg_stat_get_last_vacuum_time",
     "pg_stat_get_last_autovacuum_time",
-    needs_leader=True,
 )(lambda oid: None)

@@ -27,7 +27,7 @@ from shardforge.storedtypes import ENUM_OIDS
 # ---------------------------------------------------------------- names to oids
 
 
-@implements("text_regclass", context=True, needs_leader=True)
+@implements("text_regclass", context=True)
 def text_regclass(context: EvalContext, name: str) -> int:
     """A relation's oid; 42P01 when there is none."""
     return int(context.catalog.regclass_in(name))
@@ -59,20 +59,20 @@ for _kind in (
     "regoperator",
     "regcollation",
 ):
-    implements(f"to_{_kind}", context=True, needs_leader=True)(_or_null(f"{_kind}_in"))
+    implements(f"to_{_kind}", context=True)(_or_null(f"{_kind}_in"))
 
 
 # ---------------------------------------------------------------- visibility
 
 
-@implements("pg_table_is_visible", context=True, needs_leader=True)
+@implements("pg_table_is_visible", context=True)
 def pg_table_is_visible(context: EvalContext, oid: int) -> bool | None:
     """Whether the bare name finds this relation."""
     answer: bool | None = context.catalog.table_is_visible(oid)
     return answer
 
 
-@implements("pg_type_is_visible", context=True, needs_leader=True)
+@implements("pg_type_is_visible", context=True)
 def pg_type_is_visible(context: EvalContext, oid: int) -> bool | None:
     """Whether the bare name finds this type; a row type is as visible as its relation."""
     if find_type(oid) is not None and oid < ENUM_OIDS.start and oid not in pgdata.EXTENSION_OIDS:
@@ -81,13 +81,12 @@ def pg_type_is_visible(context: EvalContext, oid: int) -> bool | None:
     return None if answer is None else answer(oid)
 
 
-implements("pg_operator_is_visible", needs_leader=True)(lambda oid: True if pgdata.operator_by_oid(oid) else None)
+implements("pg_operator_is_visible")(lambda oid: True if pgdata.operator_by_oid(oid) else None)
 implements(
     "pg_opclass_is_visible",
     "pg_opfamily_is_visible",
     "pg_conversion_is_visible",
     "pg_ts_parser_is_visible",
-    needs_leader=True,
 )(lambda oid: True)
 
 
@@ -97,7 +96,6 @@ implements(
     "pg_ts_config_is_visible",
     "pg_ts_dict_is_visible",
     context=True,
-    needs_leader=True,
 )
 def search_object_is_visible(context: EvalContext, oid: int) -> bool | None:
     """Whether the bare name finds this collation, or configuration or dictionary of text search."""
@@ -105,7 +103,7 @@ def search_object_is_visible(context: EvalContext, oid: int) -> bool | None:
     return answer
 
 
-@implements("pg_ts_template_is_visible", context=True, needs_leader=True)
+@implements("pg_ts_template_is_visible", context=True)
 def template_is_visible(context: EvalContext, oid: int) -> bool | None:
     """Whether the bare name finds this template; that of an extension is where its dictionary is."""
     if oid not in TEMPLATES.values():
@@ -126,7 +124,7 @@ def _from_catalog(method: str, *extra: Any) -> Callable[..., Any]:
 
 
 def _register(source: str, method: str, *extra: Any) -> None:
-    implements(source, context=True, needs_leader=True)(_from_catalog(method, *extra))
+    implements(source, context=True)(_from_catalog(method, *extra))
 
 
 _register("pg_get_expr", "get_expr", False)
@@ -148,7 +146,7 @@ _register("pg_get_serial_sequence", "get_serial_sequence")
 _register("row_security_active", "row_security_active")
 
 
-@implements("row_security_active_name", context=True, needs_leader=True)
+@implements("row_security_active_name", context=True)
 def row_security_active_name(context: EvalContext, name: str) -> Any:
     """Whether the policies of a table hold for the current user."""
     return context.catalog.row_security_active(context.catalog.regclass_in(name))
@@ -158,47 +156,47 @@ def _viewdef_by_name(context: EvalContext, name: str, pretty: bool = False) -> A
     return context.catalog.get_viewdef(context.catalog.regclass_in(name), pretty)
 
 
-implements("pg_get_viewdef_name", "pg_get_viewdef_name_ext", context=True, needs_leader=True)(_viewdef_by_name)
-implements("pg_get_viewdef_wrap", context=True, needs_leader=True)(
+implements("pg_get_viewdef_name", "pg_get_viewdef_name_ext", context=True)(_viewdef_by_name)
+implements("pg_get_viewdef_wrap", context=True)(
     lambda context, oid, columns: context.catalog.get_viewdef(oid, True, columns)
 )
 
 
-@implements("pg_get_statisticsobjdef", context=True, needs_leader=True)
+@implements("pg_get_statisticsobjdef", context=True)
 def pg_get_statisticsobjdef(context: EvalContext, oid: int) -> str | None:
     """CREATE STATISTICS as a statement."""
     found = context.catalog.get_statisticsdef(oid)
     return None if found is None else found[0]
 
 
-@implements("pg_get_statisticsobjdef_columns", context=True, needs_leader=True)
+@implements("pg_get_statisticsobjdef_columns", context=True)
 def pg_get_statisticsobjdef_columns(context: EvalContext, oid: int) -> str | None:
     """The columns and expressions that extended statistics cover."""
     found = context.catalog.get_statisticsdef(oid)
     return None if found is None else found[1]
 
 
-@implements("pg_get_statisticsobjdef_expressions", context=True, needs_leader=True)
+@implements("pg_get_statisticsobjdef_expressions", context=True)
 def pg_get_statisticsobjdef_expressions(context: EvalContext, oid: int) -> Array | None:
     """The expressions among it."""
     found = context.catalog.get_statisticsdef(oid)
     return Array(found[2]) if found is not None and found[2] else None
 
 
-implements("pg_relation_is_publishable", needs_leader=True)(lambda oid: False)
+implements("pg_relation_is_publishable")(lambda oid: False)
 _register("pg_get_partkeydef", "get_partkeydef")
 _register("pg_get_partition_constraintdef", "get_partition_constraintdef")
 _register("pg_partition_ancestors", "partition_ancestors")
 _register("pg_partition_tree", "partition_tree")
 
 
-@implements("pg_partition_root", context=True, needs_leader=True)
+@implements("pg_partition_root", context=True)
 def pg_partition_root(context: EvalContext, oid: int) -> int | None:
     """The outermost table or index that a partition is a part of."""
     return next(reversed(list(context.catalog.partition_ancestors(oid))), None)
 
 
-@implements("pg_options_to_table", needs_leader=True)
+@implements("pg_options_to_table")
 def pg_options_to_table(options: Array) -> Iterator[tuple[str, str | None]]:
     """The names and values of reloptions and their kin."""
     for option in filter(None, options.elements):
@@ -225,21 +223,21 @@ def nextval(context: EvalContext, oid: int) -> int:
     return value
 
 
-@implements("setval_oid", "setval3_oid", context=True, needs_leader=True)
+@implements("setval_oid", "setval3_oid", context=True)
 def setval(context: EvalContext, oid: int, value: int, called: bool = True) -> int:
     """Set the position of a sequence."""
     context.catalog.setval(oid, value, called)
     return value
 
 
-@implements("currval_oid", context=True, needs_leader=True)
+@implements("currval_oid", context=True)
 def currval(context: EvalContext, oid: int) -> int:
     """The last value of a sequence here."""
     value: int = context.catalog.currval(oid)
     return value
 
 
-@implements("lastval", context=True, needs_leader=True)
+@implements("lastval", context=True)
 def lastval(context: EvalContext) -> int:
     """The last value of any sequence here."""
     value: int = context.catalog.lastval()
@@ -254,7 +252,7 @@ def _size_function(source: str, method: str) -> None:
         size: int | None = getattr(context.session.instance.sizes(context.catalog.snapshot), method)(which)
         return size
 
-    implements(source, context=True, needs_leader=True)(ask)
+    implements(source, context=True)(ask)
 
 
 _size_function("pg_relation_size(regclass)", "relation")
@@ -267,14 +265,14 @@ _size_function("pg_tablespace_size_oid", "tablespace")
 _size_function("pg_tablespace_size_name", "tablespace")
 
 
-@implements("pg_stat_get_numscans", context=True, needs_leader=True)
+@implements("pg_stat_get_numscans", context=True)
 def pg_stat_get_numscans(context: EvalContext, oid: int) -> int:
     """How often a table was scanned, or an index used."""
     scans: int = context.session.instance.usage.of(oid).scans
     return scans
 
 
-@implements("pg_relation_size", context=True, needs_leader=True)
+@implements("pg_relation_size", context=True)
 def pg_relation_size_fork(context: EvalContext, oid: int, fork: str) -> int | None:
     """Only the main fork holds anything."""
     if fork == "main":
@@ -302,30 +300,24 @@ def _privilege(kind: str, *, with_role: bool) -> Callable[..., bool | None]:
 _KINDS = ("table", "sequence", "any_column", "schema", "database", "function", "language", "type", "tablespace")
 for _kind in _KINDS:
     for _suffix in ("name", "id"):
-        implements(f"has_{_kind}_privilege_{_suffix}", context=True, needs_leader=True)(
-            _privilege(_kind, with_role=False)
-        )
+        implements(f"has_{_kind}_privilege_{_suffix}", context=True)(_privilege(_kind, with_role=False))
         for _role in ("name", "id"):
             _source = f"has_{_kind}_privilege_{_role}_{_suffix}"
-            implements(_source, context=True, needs_leader=True)(_privilege(_kind, with_role=True))
+            implements(_source, context=True)(_privilege(_kind, with_role=True))
 for _suffix in ("name_name", "name_attnum", "id_name", "id_attnum"):
-    implements(f"has_column_privilege_{_suffix}", context=True, needs_leader=True)(
-        _privilege("column", with_role=False)
-    )
+    implements(f"has_column_privilege_{_suffix}", context=True)(_privilege("column", with_role=False))
     for _role in ("name", "id"):
-        implements(f"has_column_privilege_{_role}_{_suffix}", context=True, needs_leader=True)(
-            _privilege("column", with_role=True)
-        )
+        implements(f"has_column_privilege_{_role}_{_suffix}", context=True)(_privilege("column", with_role=True))
 
 
-@implements("pg_has_role_name", "pg_has_role_id", context=True, needs_leader=True)
+@implements("pg_has_role_name", "pg_has_role_id", context=True)
 def pg_has_role(context: EvalContext, role: str | int, text: str) -> bool | None:
     """Whether the current user is a member of a role, or has its rights."""
     answer: bool | None = context.catalog.has_role(context.session.settings.user, role, text)
     return answer
 
 
-@implements(*(f"pg_has_role_{a}_{b}" for a in ("name", "id") for b in ("name", "id")), context=True, needs_leader=True)
+@implements(*(f"pg_has_role_{a}_{b}" for a in ("name", "id") for b in ("name", "id")), context=True)
 def pg_has_role_of(context: EvalContext, user: str | int, role: str | int, text: str) -> bool | None:
     """Whether a role is a member of another, or has its rights."""
     answer: bool | None = context.catalog.has_role(user, role, text)

@@ -24,13 +24,13 @@ _LENGTHS: Final = {1042: 4, 1043: 4, 1560: 0, 1562: 0}
 """The amount by which a typmod exceeds the length, by type."""
 
 
-@implements("_pg_expandarray", needs_leader=True)
+@implements("_pg_expandarray")
 def expand_array(array: Array) -> Iterator[tuple[Any, int]]:
     """The elements of an array, each with its number from 1."""
     return ((value, number) for number, value in enumerate(array.elements, start=1))
 
 
-@implements("_pg_index_position", context=True, needs_leader=True)
+@implements("_pg_index_position", context=True)
 def index_position(context: Any, oid: int, attnum: int) -> int | None:
     """The place of a table's column in an index."""
     index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
@@ -42,27 +42,27 @@ def _field(row: Any, name: str) -> Any:
     return row[row.names.index(name)]
 
 
-@implements("_pg_truetypid", needs_leader=True)
+@implements("_pg_truetypid")
 def true_type(attribute: Any, of: Any) -> int:
     """The type of a column, of a domain that below it."""
     found: int = _field(of, "typbasetype") if _field(of, "typtype") == "d" else _field(attribute, "atttypid")
     return found
 
 
-@implements("_pg_truetypmod", needs_leader=True)
+@implements("_pg_truetypmod")
 def true_typmod(attribute: Any, of: Any) -> int:
     """The typmod of a column, of a domain that below it."""
     found: int = _field(of, "typtypmod") if _field(of, "typtype") == "d" else _field(attribute, "atttypmod")
     return found
 
 
-@implements("_pg_char_max_length", needs_leader=True)
+@implements("_pg_char_max_length")
 def char_max_length(oid: int, typmod: int) -> int | None:
     """The declared length of a string or bit string."""
     return None if typmod == -1 or oid not in _LENGTHS else typmod - _LENGTHS[oid]
 
 
-@implements("_pg_char_octet_length", needs_leader=True)
+@implements("_pg_char_octet_length")
 def char_octet_length(oid: int, typmod: int) -> int | None:
     """The greatest number of bytes of a string."""
     if oid not in (25, 1042, 1043):
@@ -70,7 +70,7 @@ def char_octet_length(oid: int, typmod: int) -> int | None:
     return 2**30 if typmod == -1 else (char_max_length(oid, typmod) or 0) * 4
 
 
-@implements("_pg_numeric_precision", needs_leader=True)
+@implements("_pg_numeric_precision")
 def numeric_precision(oid: int, typmod: int) -> int | None:
     """Digits of a number, binary ones but for numeric."""
     if oid == _NUMERIC:
@@ -78,13 +78,13 @@ def numeric_precision(oid: int, typmod: int) -> int | None:
     return _BITS.get(oid)
 
 
-@implements("_pg_numeric_precision_radix", needs_leader=True)
+@implements("_pg_numeric_precision_radix")
 def numeric_precision_radix(oid: int, typmod: int) -> int | None:
     """The base of those digits."""
     return 10 if oid == _NUMERIC else 2 if oid in _BITS else None
 
 
-@implements("_pg_numeric_scale", needs_leader=True)
+@implements("_pg_numeric_scale")
 def numeric_scale(oid: int, typmod: int) -> int | None:
     """Digits behind the point."""
     if oid == _NUMERIC:
@@ -92,7 +92,7 @@ def numeric_scale(oid: int, typmod: int) -> int | None:
     return 0 if oid in (20, 21, 23) else None
 
 
-@implements("_pg_datetime_precision", needs_leader=True)
+@implements("_pg_datetime_precision")
 def datetime_precision(oid: int, typmod: int) -> int | None:
     """Digits of the seconds behind the point."""
     if oid == _DATE:
@@ -104,7 +104,7 @@ def datetime_precision(oid: int, typmod: int) -> int | None:
     return None
 
 
-@implements("_pg_interval_type", needs_leader=True)
+@implements("_pg_interval_type")
 def interval_type(oid: int, typmod: int) -> str | None:
     """The fields of an interval, such as DAY TO SECOND."""
     if oid != _INTERVAL:
@@ -118,4 +118,4 @@ def _modifier_reader(oid: int) -> Callable[[Array], int]:
 
 for _type in pgdata.types():
     if _type.typmodin != "-" and not _type.typelem:
-        implements(_type.typmodin, needs_leader=True)(_modifier_reader(_type.oid))
+        implements(_type.typmodin)(_modifier_reader(_type.oid))

@@ -44,10 +44,10 @@ def _function(method: str) -> Callable[..., Any]:
 
 
 for _name, _method in _METHODS.items():
-    implements(_name, context=True, needs_leader=True)(_function(_method))
+    implements(_name, context=True)(_function(_method))
 
 
-@implements("be_lo_creat", context=True, needs_leader=True)
+@implements("be_lo_creat", context=True)
 def lo_creat(context: EvalContext, mode: int) -> int:
     """A new object; the mode means nothing any more."""
     return int(_carry_out(context, "create", 0))
@@ -59,19 +59,19 @@ def _small(place: int, name: str, number: int) -> int:
     return place
 
 
-@implements("be_lo_lseek", context=True, needs_leader=True)
+@implements("be_lo_lseek", context=True)
 def lo_lseek(context: EvalContext, number: int, offset: int, whence: int) -> int:
     """lo_lseek64 for objects of less than two gigabytes."""
     return _small(_carry_out(context, "seek", number, offset, whence), "lo_lseek", number)
 
 
-@implements("be_lo_tell", context=True, needs_leader=True)
+@implements("be_lo_tell", context=True)
 def lo_tell(context: EvalContext, number: int) -> int:
     """lo_tell64 for objects of less than two gigabytes."""
     return _small(_carry_out(context, "tell", number), "lo_tell", number)
 
 
-@implements("be_lo_import", "be_lo_import_with_oid", "be_lo_export", context=True, needs_leader=True)
+@implements("be_lo_import", "be_lo_import_with_oid", "be_lo_export", context=True)
 def lo_import(context: EvalContext, *args: Any) -> int:
     """Files of the server."""
     raise unsupported("reading and writing files of the server", hint="Use psql's \\lo_import and \\lo_export.")

@@ -52,7 +52,7 @@ PRIVILEGES: Final = {
 _ITEM: Final = re.compile(r'("(?:[^"]|"")*"|\w*)=((?:[a-zA-Z]\*?)*)/("(?:[^"]|"")*"|\w+)')
 
 
-@implements("acldefault_sql", context=True, needs_leader=True)
+@implements("acldefault_sql", context=True)
 def acldefault(context: EvalContext, kind: str, owner: int) -> Array:
     """The access list of an object on which nothing was granted or revoked."""
     if kind not in DEFAULTS:
@@ -63,7 +63,7 @@ def acldefault(context: EvalContext, kind: str, owner: int) -> Array:
     return Array(items)
 
 
-@implements("aclexplode", context=True, needs_leader=True)
+@implements("aclexplode", context=True)
 def aclexplode(context: EvalContext, items: Array) -> Iterator[tuple[int, int, str, bool]]:
     """One row for each privilege: grantor, grantee, its name, and whether it may be granted on."""
     for item in items.elements:

@@ -50,19 +50,19 @@ def _arguments(context: EvalContext, oid: int, *, defaults: bool) -> str | None:
     return f"{', '.join(direct)} ORDER BY {', '.join(ordered)}".lstrip()
 
 
-@implements("pg_get_function_arguments", context=True, needs_leader=True)
+@implements("pg_get_function_arguments", context=True)
 def pg_get_function_arguments(context: EvalContext, oid: int) -> str | None:
     """The parameters with their defaults."""
     return _arguments(context, oid, defaults=True)
 
 
-@implements("pg_get_function_identity_arguments", context=True, needs_leader=True)
+@implements("pg_get_function_identity_arguments", context=True)
 def pg_get_function_identity_arguments(context: EvalContext, oid: int) -> str | None:
     """The parameters as ALTER and DROP need them."""
     return _arguments(context, oid, defaults=False)
 
 
-@implements("pg_get_function_result", context=True, needs_leader=True)
+@implements("pg_get_function_result", context=True)
 def pg_get_function_result(context: EvalContext, oid: int) -> str | None:
     """The result type; NULL for a procedure."""
     proc = _row(context, oid)
@@ -79,7 +79,7 @@ def pg_get_function_result(context: EvalContext, oid: int) -> str | None:
     return ("SETOF " if proc.proretset else "") + str(name_of(proc.prorettype, None))
 
 
-@implements("pg_get_function_arg_default", context=True, needs_leader=True)
+@implements("pg_get_function_arg_default", context=True)
 def pg_get_function_arg_default(context: EvalContext, oid: int, position: int) -> str | None:
     """The default of the n-th argument, counting inputs from 1."""
     proc = _row(context, oid)
@@ -89,7 +89,7 @@ def pg_get_function_arg_default(context: EvalContext, oid: int, position: int) -
     return str(context.catalog.visible(proc.defaults[index])) if 0 <= index < proc.pronargdefaults else None
 
 
-@implements("pg_get_functiondef", context=True, needs_leader=True)
+@implements("pg_get_functiondef", context=True)
 def pg_get_functiondef(context: EvalContext, oid: int) -> str | None:
     """CREATE OR REPLACE FUNCTION. Raises: 42809 for an aggregate."""
     proc = _row(context, oid)
@@ -104,14 +104,14 @@ def pg_get_functiondef(context: EvalContext, oid: int) -> str | None:
     return f"{head}({text})\n{returns}{tail}"
 
 
-@implements("pg_get_function_sqlbody", context=True, needs_leader=True)
+@implements("pg_get_function_sqlbody", context=True)
 def pg_get_function_sqlbody(context: EvalContext, oid: int) -> str | None:
     """The body of a function that is written as SQL's standard has it."""
     found: str | None = context.catalog.standard_body(oid)
     return found
 
 
-@implements("pg_function_is_visible", context=True, needs_leader=True)
+@implements("pg_function_is_visible", context=True)
 def pg_function_is_visible(context: EvalContext, oid: int) -> bool | None:
     """Whether the bare name, with the types of the arguments, finds this function."""
     if pgdata.proc_by_oid(oid) is not None:

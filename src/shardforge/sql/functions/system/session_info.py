@@ -1,6 +1,6 @@
 """Functions about the session and the server: settings, names, encodings, and what is constant here.
 
-`context.session` is asked for process_id, user, database, query, instance.interrupt(pid, ...) and blocking_pids(pid);
+`context.session` is asked for process_id, user, database, query, and for other sessions (`backends`);
 `context.settings` for show, get and set. Source: PostgreSQL 15, chapters 9.26 and 9.27 of the manual.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US, EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
@@ -16,7 +17,7 @@ from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array
 
 
-@implements("currtid_byrelname", context=True, needs_leader=True)
+@implements("currtid_byrelname", context=True)
 def current_key(context: EvalContext, cursor: str, table: int, place: int | None = None, name: str = "") -> Any:
     """A part of the key of the row that a cursor stands on: see `bind.dml.current_of`. Raises: 34000, 24000."""
     if place is None:
@@ -27,23 +28,21 @@ def current_key(context: EvalContext, cursor: str, table: int, place: int | None
     return found.places.key_of(cursor, table, place, name)
 
 
-@implements("PG_char_to_encoding", needs_leader=True)
+@implements("PG_char_to_encoding")
 def encoding_number(name: str) -> int:
     """An encoding's number, -1 for an unknown one."""
     found = encodings.encoding_named(name)
     return -1 if found is None else encodings.NAMES.index(found)
 
 
-@implements("PG_encoding_to_char", needs_leader=True)
+@implements("PG_encoding_to_char")
 def encoding_name(number: int) -> str:
     """An encoding's name, empty for an unknown one."""
     return encodings.NAMES[number] if 0 <= number < len(encodings.NAMES) else ""
 
 
-implements("getdatabaseencoding", needs_leader=True)(lambda: "UTF8")
-implements("pg_client_encoding", context=True, needs_leader=True)(
-    lambda context: context.settings.show("client_encoding")
-)
+implements("getdatabaseencoding")(lambda: "UTF8")
+implements("pg_client_encoding", context=True)(lambda context: context.settings.show("client_encoding"))
 
 
 # ---------------------------------------------------------------- settings
@@ -64,7 +63,7 @@ def current_setting_missing_ok(context: Any, name: str, missing_ok: bool) -> str
     return str(context.settings.show(name))
 
 
-@implements("set_config_by_name", context=True, needs_leader=True)
+@implements("set_config_by_name", context=True)
 def set_config(context: Any, name: str | None, value: str | None, local: bool | None) -> str:
     """SET as a function; the new value."""
     if name is None:
@@ -88,30 +87,30 @@ implements("current_user", context=True)(lambda context: context.settings.user)
 implements("session_user", context=True)(lambda context: context.settings.session_user)
 implements("current_database", context=True)(lambda context: context.session.database)
 implements("pg_backend_pid", context=True)(lambda context: context.session.process_id)
-implements("current_query", context=True, needs_leader=True)(lambda context: context.session.query)
+implements("current_query", context=True)(lambda context: context.session.query)
 
 
-@implements("current_schema", context=True, needs_leader=True)
+@implements("current_schema", context=True)
 def current_schema(context: EvalContext) -> str | None:
     """The first schema of the search path that exists."""
     schemas = context.catalog.current_schemas(False)
     return schemas[0] if schemas else None
 
 
-@implements("current_schemas", context=True, needs_leader=True)
+@implements("current_schemas", context=True)
 def current_schemas(context: EvalContext, implicit: bool) -> Any:
     """The schemas searched, with pg_catalog when `implicit`."""
     return Array(context.catalog.current_schemas(implicit))
 
 
-@implements("pg_my_temp_schema", context=True, needs_leader=True)
+@implements("pg_my_temp_schema", context=True)
 def pg_my_temp_schema(context: EvalContext) -> int:
     """The session's temporary schema; 0 while it has none."""
     own = context.session.process_id
     return next((int(s.id) for s in context.catalog.snapshot.schemas() if s.temporary_session == own), 0)
 
 
-@implements("pg_is_other_temp_schema", context=True, needs_leader=True)
+@implements("pg_is_other_temp_schema", context=True)
 def pg_is_other_temp_schema(context: EvalContext, oid: int) -> bool:
     """Whether a schema is the temporary schema of another session."""
     schema = context.catalog.snapshot.schema_by_id(oid)
@@ -121,12 +120,12 @@ def pg_is_other_temp_schema(context: EvalContext, oid: int) -> bool:
 _SIGNAL_BACKEND = 4200
 
 
-def _check_interrupts(session: Any, pid: int, verb: str, what: str) -> None:
-    """Raises: 42501 unless the user may end what another session does."""
-    other, access = session.instance.sessions.get(pid), session.access
+def _check_interrupts(session: Any, other: tuple[str, int] | None, verb: str, what: str) -> None:
+    """Raises: 42501 unless the user may end what another session does, as `Backends.identify` gives it."""
+    access = session.access
     if other is None or access is None:
         return
-    role = access.catalog.role_named(other.user)
+    role = access.catalog.role_named(other[0])
     if role is None or role.superuser:
         raise QueryError(f"must be a superuser to {verb} superuser {what}", "42501")
     if role.id not in access.roles and _SIGNAL_BACKEND not in access.roles:
@@ -136,46 +135,48 @@ def _check_interrupts(session: Any, pid: int, verb: str, what: str) -> None:
         )
 
 
-@implements("pg_cancel_backend", context=True, needs_leader=True)
+@implements("pg_cancel_backend", context=True)
 def pg_cancel_backend(context: EvalContext, pid: int) -> bool:
     """Cancel a session's statement."""
-    _check_interrupts(context.session, pid, "cancel", "query")
+    other = wait_here(context.session.backends.identify(pid))
+    _check_interrupts(context.session, other, "cancel", "query")
     if pid == context.session.process_id:
         raise QueryError("canceling statement due to user request", "57014")
-    return bool(context.session.instance.interrupt(pid, terminate=False))
+    return bool(other and wait_here(context.session.backends.interrupt(pid, other, terminate=False)))
 
 
-@implements("pg_terminate_backend", context=True, needs_leader=True)
+@implements("pg_terminate_backend", context=True)
 def pg_terminate_backend(context: EvalContext, pid: int, timeout_ms: int) -> bool:
     """End a session; waiting for its end is not offered, so a timeout must be 0."""
-    _check_interrupts(context.session, pid, "terminate", "process")
+    other = wait_here(context.session.backends.identify(pid))
+    _check_interrupts(context.session, other, "terminate", "process")
     if timeout_ms != 0:
         raise QueryError("a timeout for pg_terminate_backend is not supported", "0A000")
-    ended = bool(context.session.instance.interrupt(pid, terminate=True))
+    ended = bool(other and wait_here(context.session.backends.interrupt(pid, other, terminate=True)))
     if ended and pid == context.session.process_id:  # the statement might never wait again, and would succeed
         raise QueryError("terminating connection due to administrator command", "57P01")
     return ended
 
 
-@implements("pg_blocking_pids", context=True, needs_leader=True)
+@implements("pg_blocking_pids", context=True)
 def pg_blocking_pids(context: EvalContext, pid: int) -> Array:
     """The sessions that one waits for."""
-    return Array(context.session.instance.blocking_pids(pid))
+    return Array(wait_here(context.session.backends.blocking(pid)))
 
 
-@implements("pg_safe_snapshot_blocking_pids", needs_leader=True)
+@implements("pg_safe_snapshot_blocking_pids")
 def pg_safe_snapshot_blocking_pids(pid: int) -> Array:
     """An empty array, since every snapshot is safe."""
     return Array(())
 
 
-@implements("pg_isolation_test_session_is_blocked", context=True, needs_leader=True)
+@implements("pg_isolation_test_session_is_blocked", context=True)
 def pg_isolation_test_session_is_blocked(context: EvalContext, pid: int, others: Array) -> bool:
     """Whether a session waits for one of others."""
-    return not set(context.session.instance.blocking_pids(pid)).isdisjoint(others.elements)
+    return not set(wait_here(context.session.backends.blocking(pid))).isdisjoint(others.elements)
 
 
-@implements("pg_postmaster_start_time", "pg_conf_load_time", context=True, needs_leader=True)
+@implements("pg_postmaster_start_time", "pg_conf_load_time", context=True)
 def pg_postmaster_start_time(context: EvalContext) -> int:
     """The time at which this node started."""
     return int(context.session.instance.started_us) - UNIX_EPOCH_TO_2000_US
@@ -184,26 +185,26 @@ def pg_postmaster_start_time(context: EvalContext) -> int:
 # ---------------------------------------------------------------- LISTEN and NOTIFY
 
 
-@implements("pg_notify", context=True, needs_leader=True)
+@implements("pg_notify", context=True)
 def pg_notify(context: EvalContext, channel: str | None, payload: str | None) -> str:
     """NOTIFY as a function. Raises: 22023, 54000."""
     context.session.channels.notify(channel or "", payload or "")
     return ""
 
 
-@implements("pg_listening_channels", context=True, needs_leader=True)
+@implements("pg_listening_channels", context=True)
 def pg_listening_channels(context: EvalContext) -> tuple[str, ...]:
     """The channels that the session listens to."""
     return tuple(context.session.channels.listening)
 
 
-@implements("pg_notification_queue_usage", context=True, needs_leader=True)
+@implements("pg_notification_queue_usage", context=True)
 def pg_notification_queue_usage(context: EvalContext) -> float:
     """The fill level of the fullest inbox, from 0 to 1."""
     return float(context.session.instance.channels.usage())
 
 
-@implements("pg_last_xact_replay_timestamp", context=True, needs_leader=True)
+@implements("pg_last_xact_replay_timestamp", context=True)
 def last_replayed(context: EvalContext) -> int | None:
     """The timestamp of a follower's reads; NULL on other nodes."""
     follower = context.session.instance.follower
@@ -212,11 +213,9 @@ def last_replayed(context: EvalContext) -> int | None:
 
 # ---------------------------------------------------------------- what is constant here
 
-implements("pg_jit_available", needs_leader=True)(lambda: False)
-implements("pg_is_in_recovery", context=True, needs_leader=True)(
-    lambda context: bool(context.session.instance.reads_past)
-)
-implements("pg_trigger_depth", context=True, needs_leader=True)(lambda context: context.session.routines.trigger_depth)
-implements("inet_client_port", "inet_server_port", "inet_server_addr", needs_leader=True)(lambda: None)
-implements("inet_client_addr", context=True, needs_leader=True)(lambda context: client_address(context.session.client))
-implements("pg_tablespace_location", needs_leader=True)(lambda oid: "")
+implements("pg_jit_available")(lambda: False)
+implements("pg_is_in_recovery", context=True)(lambda context: bool(context.session.instance.reads_past))
+implements("pg_trigger_depth", context=True)(lambda context: context.session.routines.trigger_depth)
+implements("inet_client_port", "inet_server_port", "inet_server_addr")(lambda: None)
+implements("inet_client_addr", context=True)(lambda context: client_address(context.session.client))
+implements("pg_tablespace_location")(lambda oid: "")

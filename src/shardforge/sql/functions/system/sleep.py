@@ -18,7 +18,7 @@ SLEEP_SECONDS_MAX: Final = 600.0
 """At a time: a longer sleep is several."""
 
 
-@implements("pg_sleep", context=True, needs_leader=True)
+@implements("pg_sleep", context=True)
 def pg_sleep(context: EvalContext, seconds: float) -> str:
     """Return after so many seconds; at once for what is not above zero."""
     wait_here(_sleep(context, seconds))
@@ -31,7 +31,7 @@ async def _sleep(context: EvalContext, seconds: float) -> None:
         await context.clock.sleep(min(left, SLEEP_SECONDS_MAX))
 
 
-@implements("pg_sleep_for(interval)", context=True, needs_leader=True)
+@implements("pg_sleep_for(interval)", context=True)
 def pg_sleep_for(context: EvalContext, span: Interval) -> str:
     """Return after an interval, by the calendar from now on."""
     from shardforge.sql.functions.datetime.arithmetic import timestamptz_pl_interval
@@ -39,7 +39,7 @@ def pg_sleep_for(context: EvalContext, span: Interval) -> str:
     return pg_sleep_until(context, timestamptz_pl_interval(context, context.clock_us(), span))
 
 
-@implements("pg_sleep_until(timestamp with time zone)", context=True, needs_leader=True)
+@implements("pg_sleep_until(timestamp with time zone)", context=True)
 def pg_sleep_until(context: EvalContext, until: int) -> str:
     """Return at a moment."""
     return pg_sleep(context, (until - context.clock_us()) / 1e6)

@@ -25,14 +25,17 @@ def xid_of(number: int) -> int:
     return number & 0xFFFF_FFFF
 
 
-@implements("pg_current_xact_id", context=True, needs_leader=True)
+@implements("pg_current_xact_id", context=True)
 def current_transaction(context: EvalContext) -> int:
-    """The number of the transaction that the statement is in."""
-    context.session.numbered_us = context.transaction_us
-    return transaction_number(context.transaction_us, context.session.process_id)
+    """The number of the transaction that the statement is in. As in PostgreSQL, it is drawn when it is first needed."""
+    session = context.session
+    if session.numbered_us != context.transaction_us:
+        session.number = transaction_number(session.unique_us(), session.process_id)
+        session.numbered_us = context.transaction_us
+    return int(session.number)
 
 
-@implements("pg_current_xact_id_if_assigned", context=True, needs_leader=True)
+@implements("pg_current_xact_id_if_assigned", context=True)
 def current_transaction_if_assigned(context: EvalContext) -> int | None:
     """The transaction's number if it has written, locked a row or been asked for its number; else NULL."""
     session = context.session
@@ -41,11 +44,11 @@ def current_transaction_if_assigned(context: EvalContext) -> int | None:
     return current_transaction(context) if wrote or session.numbered_us == context.transaction_us else None
 
 
-implements("xid_age", "mxid_age", needs_leader=True)(lambda xid: 0)
+implements("xid_age", "mxid_age")(lambda xid: 0)
 implements("xideqint4")(operator.eq)
 implements("xidneqint4")(operator.ne)
 for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
     implements(f"tid{_name}")(getattr(operator, _name))
 implements("tidlarger")(max)
 implements("tidsmaller")(min)
-implements("bttidcmp", needs_leader=True)(lambda one, other: (one > other) - (one < other))
+implements("bttidcmp")(lambda one, other: (one > other) - (one < other))

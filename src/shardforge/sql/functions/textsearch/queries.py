@@ -17,13 +17,13 @@ STATISTICS: Final = 3689
 STATISTICS_BY_WEIGHT: Final = 3690
 
 
-@implements("ts_stat1", context=True, needs_leader=True)
+@implements("ts_stat1", context=True)
 def ts_stat(context: EvalContext, query: str) -> Any:
     """(word, documents that have it, places where it is) over the vectors that a query returns."""
     return context.session.routines.call(Use(STATISTICS, (oids.TEXT,), oids.RECORD), (query,))
 
 
-@implements("ts_stat2", context=True, needs_leader=True)
+@implements("ts_stat2", context=True)
 def ts_stat_by_weight(context: EvalContext, query: str, weights: str) -> Any:
     """ts_stat over the positions that have one of the weights."""
     return context.session.routines.call(
@@ -31,7 +31,7 @@ def ts_stat_by_weight(context: EvalContext, query: str, weights: str) -> Any:
     )
 
 
-@implements("tsquery_rewrite_query", context=True, needs_leader=True)
+@implements("tsquery_rewrite_query", context=True)
 def ts_rewrite(context: EvalContext, query: str, pairs: str) -> Any:
     """A text search query rewritten by each (target, substitute) that a query in SQL returns."""
     return context.session.routines.call(Use(REWRITE, (oids.TSQUERY, oids.TEXT), oids.TSQUERY), (query, pairs))

@@ -18,9 +18,10 @@ from shardforge.sql.session.settings.restricted import as_owner
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.statistics.renewal import Renewer
+from shardforge.storage.process_folders import machine_directory
 from shardforge.txn.coordinator import Transaction
 
-ENDING_US: Final = 5_000_000
+ENDING_SECONDS: Final = 5.0
 """How long DROP DATABASE waits for sessions that use it, as PostgreSQL does."""
 
 
@@ -93,7 +94,9 @@ class SessionDdl:
     def search_files(self) -> Path | None:
         """The folder with files for dictionaries; None: the node keeps nothing on a disk."""
         config = self.session.instance.config
-        return None if config.storage.engine == "memory" else Path(config.cluster.data_directory) / "tsearch_data"
+        if config.storage.engine == "memory":
+            return None
+        return machine_directory(Path(config.cluster.data_directory)) / "tsearch_data"
 
     @property
     def session_user(self) -> str:
@@ -131,14 +134,7 @@ class SessionDdl:
 
     async def sessions_left(self, database: str) -> int:
         """How many other sessions use a database, and go on doing so: one whose client has gone ends in a moment."""
-        instance = self.session.instance
-        end_us = instance.clock.monotonic_ns() // 1000 + ENDING_US
-        while True:
-            left = sum(s is not self.session and s.database == database for s in instance.sessions.values())
-            seconds = (end_us - instance.clock.monotonic_ns() // 1000) / 1e6
-            if not left or seconds <= 0:
-                return left
-            await instance.session_ended(seconds)
+        return await self.session.backends.using(database, self.session.process_id, ENDING_SECONDS)
 
     @property
     def password_encryption(self) -> str:

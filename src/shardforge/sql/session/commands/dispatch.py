@@ -209,7 +209,7 @@ async def _end(session: Session, node: Node, *, commit: bool) -> Outcome:
 async def _set_transaction(session: Session, options: list[Node]) -> None:
     """SET TRANSACTION. After COMMIT in a body the next transaction is there already, and gives way to another."""
     begun = session.open_transaction if session.routines.running else None
-    unused = begun is not None and not (begun.floor or begun.snapshot or begun.locks or begun.has_written)
+    unused = begun is not None and not (begun.has_read or begun.snapshot or begun.locks or begun.has_written)
     if begun is not None and unused:
         await begun.rollback()
         session.take_back(None)
@@ -292,7 +292,7 @@ async def _show(session: Session, node: Node, prepared: Prepared, params: Sequen
     name = node["name"]
     columns = result_columns({"VariableShowStmt": node}, session)
     if name == shard_view.NAME:
-        return Outcome("SHOW", columns, rows=shard_view.rows(session, node.get("relation")))
+        return Outcome("SHOW", columns, rows=await shard_view.rows(session, node.get("relation")))
     if name == "all":
         known = [setting for setting in session.settings.all() if "." not in setting.name]
         return Outcome("SHOW", columns, rows=[(s.name, s.shown, s.row.short_desc if s.row else "") for s in known])

@@ -10,7 +10,6 @@ from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.bind import BindEnvironment, bind_scalar, resolve_type_name
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.parse import Statement
 from shardforge.sql.routines.fragments import with_places
 from shardforge.sql.session.cursors import Cursor, RowSource, once
 from shardforge.sql.session.outcome import Outcome
@@ -37,15 +36,9 @@ async def prepare(session: SessionState, node: Node, prepared: Prepared, params:
         raise QueryError(f'prepared statement "{name}" already exists', "42P05")
     environment = _environment(session, prepared.text)
     types = [resolve_type_name(item["TypeName"], environment)[0] for item in node.get("argtypes", [])]
-    define(session, prepared.statement, types)
-    return Outcome("PREPARE")
-
-
-def define(session: SessionState, statement: Statement, types: Sequence[int]) -> None:
-    """Prepare what a PREPARE names, with parameters of these types."""
-    node = statement.node["PrepareStmt"]
-    inner = replace(statement, node=node["query"])
+    inner = replace(prepared.statement, node=node["query"])
     session.prepared[node["name"]] = replace(session.runner.prepare_parsed(inner, types), by_sql=True)
+    return Outcome("PREPARE")
 
 
 def _environment(session: SessionState, text: str) -> BindEnvironment:
@@ -91,8 +84,7 @@ async def deallocate(session: SessionState, node: Node, prepared: Prepared, para
     if name is None:
         deallocate_all(session)
         return Outcome("DEALLOCATE ALL")
-    if session.gateway is None or not session.gateway.forget(name):
-        find(session, name)
+    find(session, name)
     session.prepared.pop(name, None)
     return Outcome("DEALLOCATE")
 
@@ -100,8 +92,6 @@ async def deallocate(session: SessionState, node: Node, prepared: Prepared, para
 def deallocate_all(session: SessionState) -> None:
     """Forget all prepared statements."""
     release_all(session.prepared)
-    if session.gateway is not None:
-        session.gateway.forget(None)
 
 
 # ---------------------------------------------------------------- cursors

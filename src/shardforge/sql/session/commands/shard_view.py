@@ -1,21 +1,30 @@
 """SHOW SHARDS [FROM TABLE name]: the shards of the cluster, or those that hold a table and its indexes.
 
-Asked of the leading node, or of one that stands by, so every shard is known here.
+Each shard's leader is asked. A shard without one is listed all the same, as far as this node knows it.
 """
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
+from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
-from shardforge.keys import without_values
+from shardforge.keys import prefix_end, without_values
+from shardforge.shard.access import Access
+from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.leader.messages import Describe, Description
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
+from shardforge.txn.coordinator import Transaction
+from shardforge.txn.internal import transact
+from shardforge.txn.shards.shardmap import SHARDS_START, ShardRow, decode_row, existing, sticky_of
 
 NAME = "shards"
+ANSWER_SECONDS = 1.0
 _BOOL, _INT8, _TEXT = 16, 20, 25
 _COLUMNS = (
     ("shard", _INT8),
@@ -35,7 +44,7 @@ def columns() -> tuple[OutputColumn, ...]:
     return tuple(OutputColumn(ColumnId(-1 - offset), name, oid) for offset, (name, oid) in enumerate(_COLUMNS))
 
 
-def rows(session: SessionState, relation: dict[str, Any] | None) -> list[tuple[Any, ...]]:
+async def rows(session: SessionState, relation: dict[str, Any] | None) -> list[tuple[Any, ...]]:
     """One row a shard, in key order. Raises QueryError 42P01 for a table that is not there."""
     snapshot = session.catalog
     names = {storage_number(table): table.name for table in snapshot.tables()}
@@ -43,37 +52,48 @@ def rows(session: SessionState, relation: dict[str, Any] | None) -> list[tuple[A
     if relation is not None:
         schema, name = relation.get("schemaname"), relation["relname"]
         spans = _spans(snapshot.table(schema, name, session.search_path))
-    found = []
     shown = bytes if session.access is None else without_values  # a bound is the beginning of a row's key
-    sticky = session.instance.store.sticky
-    for participant in session.instance.store.coordinator.router.shards:
-        shard = participant.descriptor
-        if spans is not None and not any(shard.span.overlaps(*span) for span in spans):
-            continue
-        replica = participant.replica
-        found.append(
-            (
-                shard.id,
-                printed(shown(shard.span.start), names),
-                printed(shown(shard.span.end), names),
-                shard.epoch,
-                replica.lead,
-                ",".join(str(node) for node in replica.members.voters),
-                replica.size_bytes,
-                shard.id in sticky,
-            )
-        )
+    access = session.instance.store.access
+    stored = await transact(session.instance.store.coordinator, _stored)
+    await access.locate()
+    access.seed(existing(stored, _known(access, None)))
+    told, sticky = await _descriptions(access, _known(access, spans)), sticky_of(stored.values())
+    found = []
+    for shard in _known(access, spans):
+        leader, state = told.get(shard.id) or (None, access.host.find(shard.id))
+        bounds = [printed(shown(key), names) for key in shard.span.bounds]
+        held = (None, None) if state is None else (",".join(map(str, state.members.voters)), state.size_bytes)
+        found.append((shard.id, *bounds, shard.epoch, leader, *held, shard.id in sticky))
     return found
+
+
+async def _stored(transaction: Transaction) -> dict[ShardId, ShardRow]:
+    chunks = transaction.scan(SHARDS_START, prefix_end(SHARDS_START))
+    return {row.id: row for row in [decode_row(value) async for chunk in chunks for _, value in chunk]}
+
+
+def _known(access: Access, spans: list[tuple[bytes, bytes]] | None) -> list[ShardDescriptor]:
+    shards = [shard.descriptor for shard in access.router.shards if shard.descriptor.epoch]
+    return [shard for shard in shards if spans is None or any(shard.span.overlaps(*span) for span in spans)]
+
+
+async def _descriptions(access: Access, shards: list[ShardDescriptor]) -> dict[ShardId, tuple[int | None, Description]]:
+    """The leaders that answer in time, with their answers."""
+    asked = [asyncio.ensure_future(access.ask_over([shard.span.bounds], Describe())) for shard in shards]
+    try:
+        if asked:
+            await asyncio.wait(asked, timeout=ANSWER_SECONDS)
+        answered = [task.result() for task in asked if task.done() and not isinstance(task.exception(), DatabaseError)]
+    finally:
+        for task in asked:
+            task.cancel()
+    return {shard.id: (shard.node or None, answer) for answers in answered for shard, answer in answers}
 
 
 def shards_of(instance: Instance, database: str, schema: str, table: str) -> set[ShardId]:
     """The shards that hold a table and its indexes. Raises QueryError 42P01, 3D000."""
     spans = _spans(instance.catalog.current(database).table(schema, table, ()))
-    return {
-        participant.descriptor.id
-        for participant in instance.store.coordinator.router.shards
-        if any(participant.descriptor.span.overlaps(*span) for span in spans)
-    }
+    return {shard.id for shard in _known(instance.store.access, spans)}
 
 
 def _spans(table: Table) -> list[tuple[bytes, bytes]]:

@@ -313,7 +313,7 @@ class _Load:
         if not _is_private(ddl, self._old) and not await self._alone():
             return False
         if self._new.indexes[0].columns[-1].column_id == ROWID_COLUMN:
-            await ddl.store.sequences.continue_rowids_after(self._new.storage_id, rows)
+            await ddl.store.row_numbers.continue_rowids_after(self._new.storage_id, rows)
         await self._writer.finish()
         await ddl.mark_dropped(self._old)
         with ddl.permitted():
@@ -413,7 +413,7 @@ async def _encoded(session: SessionState, into: Insertion, rows: CopyIn, lines: 
     sent = _sent(session, into, defaults.constants, header=into.form.header and not lines)
     numbers, unread = _numbers(session, defaults), _is_unread(session, into)
     return await EncodedRows.begun(
-        session.instance.catalog.sequences, workers, sent, numbers, rows, lines, unread=unread
+        session.instance.catalog.row_numbers, workers, sent, numbers, rows, lines, unread=unread
     )
 
 

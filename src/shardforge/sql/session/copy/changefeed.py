@@ -143,41 +143,40 @@ async def open_feed(session: SessionState, node: Node, options: Options) -> Outc
     )
     table = session.catalog.table(relation.get("schemaname"), name, session.search_path)
     coordinator = session.instance.store.coordinator
-    now = await coordinator.oracle.next()
-    since = now
     if options.cursor is not None:
-        since = await coordinator.past(options.cursor, now)
-        if catalog.redefined.get(table.id, 0) > since:
+        await coordinator.past(options.cursor, await coordinator.oracle.next())
+        if catalog.redefined.get(table.id, 0) > options.cursor:
             raise unsupported(f'changes of table "{name}" from before its definition changed')
-    return Outcome("SELECT", COLUMNS, batches=_rows(session.instance, session.settings, table, since, options))
+    batches = _rows(session.instance, session.settings, table, options)
+    await anext(batches)
+    return Outcome("SELECT", COLUMNS, batches=batches)
 
 
-async def _rows(
-    instance: Instance, settings: Settings, table: Table, since: Timestamp, options: Options
-) -> AsyncIterator[list[Row]]:
+async def _rows(instance: Instance, settings: Settings, table: Table, options: Options) -> AsyncIterator[list[Row]]:
     write, clock = _Writer(settings, table), instance.clock
     space = IndexSpace(table, table.indexes[0])
     coordinator = instance.store.coordinator
-    await coordinator.past(since, coordinator.oracle.last)
-    feed = Feed(coordinator, space.whole(), space.owner(), since)
+    feed = await Feed.open(coordinator, space, options.cursor)
     try:
+        yield []  # the feed is open before its client hears so
         if options.initial_scan:
             async with aclosing(_initial(coordinator, table, feed.position)) as chunks:
                 async for chunk in chunks:
                     yield [(feed.position, "initial", None, write(row)) for row in chunk]
             yield [(feed.position, "resolved", None, None)]
         while options.until is None or feed.position < options.until:
-            told, end = feed.position, clock.monotonic_ns() + options.resolved * 1e9
-            while feed.position == told or clock.monotonic_ns() < end:
+            end = clock.monotonic_ns() + options.resolved * 1e9
+            while True:
                 async for batch in changes(feed):
                     yield [
                         (c.timestamp, _event(c.before, c.after), write(c.before), write(c.after))
                         for c in batch
                         if options.until is None or c.timestamp <= options.until
                     ]
-                if options.until is not None and feed.position >= options.until:
+                left = (end - clock.monotonic_ns()) / 1e9
+                if left < COALESCE_SECONDS or (options.until is not None and feed.position >= options.until):
                     break
-                await feed.wait(max(COALESCE_SECONDS, (end - clock.monotonic_ns()) / 1e9))
+                await feed.wait(left)
             yield [(feed.position, "resolved", None, None)]
     finally:
         feed.close()

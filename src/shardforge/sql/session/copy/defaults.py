@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Sequence
-from shardforge.sql.catalog.sequences import SequenceState, SequenceStore
+from shardforge.sql.catalog.sequences import SequenceState
+from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.expressions import compile_expression

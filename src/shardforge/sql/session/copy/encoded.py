@@ -18,7 +18,7 @@ from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Readi
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.sequences import SequenceStore
+from shardforge.sql.catalog.sharing.row_numbers import RowNumbers
 from shardforge.sql.session.copy.defaults import Numbers
 from shardforge.sql.session.copy.from_stdin import CopyIn
 from shardforge.txn.bulk.loaded import Source
@@ -29,7 +29,7 @@ class EncodedRows:
 
     def __init__(
         self,
-        sequences: SequenceStore,
+        row_numbers: RowNumbers,
         work: Work,
         sent: Sent,
         numbers: Numbers,
@@ -46,7 +46,7 @@ class EncodedRows:
         """Rows that have the next values of sequences from `numbers`."""
         self._lines = lines
         """How many lines the worker has not read, and so has not counted."""
-        self._sequences = sequences
+        self._row_numbers = row_numbers
         self._storage = storage_number(sent.table)
         self._numbered = sent.table.indexes[0].columns[-1].column_id == ROWID_COLUMN
         self._unread = unread
@@ -60,7 +60,7 @@ class EncodedRows:
     @classmethod
     async def begun(
         cls,
-        sequences: SequenceStore,
+        row_numbers: RowNumbers,
         workers: Workers,
         sent: Sent,
         numbers: Numbers,
@@ -76,7 +76,7 @@ class EncodedRows:
         except BaseException:
             await work.close()
             raise
-        return cls(sequences, work, sent, numbers, rows, lines, unread=unread)
+        return cls(row_numbers, work, sent, numbers, rows, lines, unread=unread)
 
     @property
     def rows(self) -> int:
@@ -92,7 +92,7 @@ class EncodedRows:
             return None
         numbers = await self._numbers.draw(wanted)
         if self._numbered and wanted:
-            numbers[ROWID_COLUMN] = [(await self._sequences.rowid_block(self._storage, wanted), 1, wanted)]
+            numbers[ROWID_COLUMN] = [(await self._row_numbers.rowid_block(self._storage, wanted), 1, wanted)]
         keep = self.kept or (self._unread and self._begun and not final)  # a small rest is written as it is
         encoded: Encoded = await self._work.call("encode", data, final, numbers, keep, kind=Encoded)
         await self._written()
@@ -112,7 +112,7 @@ class EncodedRows:
         """Rows get their numbers in the order of the lines: none that was drawn for a later line is used before."""
         self._forget_numbers()
         await self._work.call("forget_numbers")
-        self._sequences.forget_rowids(self._storage)
+        self._row_numbers.forget_rowids(self._storage)
         self._into.go_on(self._lines + encoded.line, self._into.rows)
         await preemptible(self._into.feed(encoded.data))
         self._ended = not await preemptible(self._into.flush())

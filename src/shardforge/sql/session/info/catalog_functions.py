@@ -33,7 +33,8 @@ from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs, row_of, signature
-from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState, SequenceStore
+from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState
+from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation, Relation
 from shardforge.sql.catalog.typenames import extension_name
 from shardforge.sql.ddl.routines.bodies import statements_of

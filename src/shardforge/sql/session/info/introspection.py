@@ -10,6 +10,7 @@ from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog.codec import Position
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.large_objects import LargeObject, tables_of
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.progress import Progress
@@ -25,22 +26,20 @@ from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.execute.usage import Counts
-from shardforge.sql.functions.system.system_columns import transaction_number
-from shardforge.sql.session.gateway_work import GatewayWork, doing_of
-from shardforge.sql.session.info.lock_view import advisory_locks, awaited_lock, row_locks
+from shardforge.sql.session.cluster.activity import COUNTERS, DOING, PROGRESSING, Counters
+from shardforge.sql.session.cluster.lock_view import LockView
 from shardforge.sql.session.large_objects import LargeObjects
-from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.statistics.changes import Tally
+from shardforge.sql.statistics.renewal import TableActivity
 from shardforge.sql.virtual.few_relations import FewRelations
 
 
-def _hidden(other: Process) -> Activity:
+def _hidden(other: Activity) -> Activity:
     """A session of another role."""
-    name = other.settings.show("application_name")
-    query = "<insufficient privilege>"
-    return Activity(other.process_id, other.database, other.user, name, None, None, None, query, None, None, None, None)
+    name, query = other.application_name, "<insufficient privilege>"
+    return Activity(other.pid, other.database, other.user, name, None, None, None, query, None, None, None, None)
 
 
 class Introspection:
@@ -50,8 +49,10 @@ class Introspection:
         self.session = session
         self._objects = large_objects
         self._positions: dict[int, Position] = {}
+        self._table_activity: dict[int, TableActivity] | None = None
         self._large_objects: list[LargeObject] | None = None
-        self._gateway_work: list[GatewayWork] = []
+        self._all_counters: list[Counters] = []
+        self._lock_view: LockView | None = None
         self._snapshot: CatalogSnapshot | None = None
         self.wanted: tuple[str, frozenset[Any]] | None = None
 
@@ -88,50 +89,19 @@ class Introspection:
         """The statement's time, in microseconds since 2000."""
         return self.session.statement_us - UNIX_EPOCH_TO_2000_US
 
-    def _gateways(self) -> list[GatewayWork]:
-        """The answers of all nodes, which are asked once for a statement."""
-        ask, answers = self.session.instance.ask_gateways, self._gateway_work
-        if ask is not None and not answers:
-            answers += wait_here(ask())
-        return answers
-
     def activity(self) -> Iterator[Activity]:
         """Every session of the cluster."""
-        instance = self.session.instance
-        elsewhere = {pid: doing for work in self._gateways() for pid, doing in work.sessions.items()}
-        for other in list(instance.sessions.values()):
-            if not self._may_watch(other.user):
-                yield _hidden(other)
-                continue
-            doing = elsewhere.get(other.process_id) or doing_of(other)
-            began = None if doing.transaction_us is None else doing.transaction_us - UNIX_EPOCH_TO_2000_US
-            yield Activity(
-                pid=other.process_id,
-                database=other.database,
-                user=other.user,
-                application_name=other.settings.show("application_name"),
-                client_addr=other.client or None,
-                client_port=None,
-                state=doing.state,
-                query=doing.query,
-                backend_start=other.started_us - UNIX_EPOCH_TO_2000_US,
-                xact_start=began,
-                query_start=doing.statement_us - UNIX_EPOCH_TO_2000_US,
-                state_change=doing.state_us - UNIX_EPOCH_TO_2000_US,
-                number=None if began is None else transaction_number(began, other.process_id),
-                ssl=other.settings.show("ssl") == "on",
-                awaited_lock=awaited_lock(instance, other),
-            )
+        processes = wait_here(DOING.ask_all(self.session.instance, self.session.process_id))
+        waits: dict[int | None, str] = {txn: kind for doing in processes for txn, kind in doing.waits.items()}
+        for doing in processes:
+            for other, txn in doing.sessions:
+                yield other._replace(awaited_lock=waits.get(txn)) if self._may_watch(other.user) else _hidden(other)
 
     def progress(self) -> Iterator[tuple[int, Progress]]:
         """How far long statements are, of sessions that the user may watch."""
-        instance = self.session.instance
-        for pid, progress in list(instance.catalog.progress.items()):
-            other = instance.sessions.get(pid)
-            if other is not None and self._may_watch(other.user):
-                yield pid, progress
-        if instance.vectors is not None and self._may_watch(""):
-            yield from ((0, progress) for progress in instance.vectors.progress())  # no session builds them
+        for process in wait_here(PROGRESSING.ask_all(self.session.instance, None)):
+            found: list[tuple[int, str, Progress]] = [*process.copies, *process.builds]
+            yield from ((pid, progress) for pid, user, progress in found if self._may_watch(user))
 
     def _may_watch(self, user: str) -> bool:
         """Whether the user may see what another's sessions do."""
@@ -141,42 +111,48 @@ class Introspection:
         role = self.snapshot.role_named(user)
         return role is not None and role.id in access.roles
 
+    def _locks(self) -> LockView:
+        if self._lock_view is None:
+            self._lock_view = LockView(self.session.instance)
+        return self._lock_view
+
     def table_locks(self) -> Iterable[tuple[int, int, int, bool]]:
         """(pid, table oid, mode, granted) of every table lock and waiter."""
-        for name, table, mode, granted in self.session.instance.catalog.locks.held():
-            if isinstance(name, int):
-                yield name, table, int(mode), granted
+        return self._locks().tables()
 
     def row_locks(self) -> Iterator[RowLock]:
         """Every row lock and waiter."""
-        return row_locks(self.session.instance, self.snapshot)
+        return self._locks().rows(self.snapshot)
 
     def advisory_locks(self) -> Iterator[AdvisoryLock]:
         """Every advisory lock and waiter."""
-        return advisory_locks(self.session.instance)
+        return self._locks().advisory()
 
     @property
     def started_us(self) -> int:
         """When the node started, in microseconds since 2000."""
         return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
 
+    def _counters(self) -> list[Counters]:
+        """The counters of all processes, which are asked once for a statement."""
+        if not self._all_counters:
+            self._all_counters += wait_here(COUNTERS.ask_all(self.session.instance, None))
+        return self._all_counters
+
     def _counts(self, *oids: int) -> list[int]:
         """The counters of tables or indexes, added up over them and over all nodes; see `Counts.values`."""
-        usage, gateways = self.session.instance.usage, self._gateways()
-        found = [usage.of(oid).values() for oid in oids]
-        found += [work.counts[oid] for work in gateways for oid in oids if oid in work.counts]
+        found = [one.relations[oid] for one in self._counters() for oid in oids if oid in one.relations]
         return [sum(column) for column in zip(Counts().values(), *found, strict=True)]
 
     def database_metrics(self, name: str) -> DatabaseMetrics:
         """The usage counters of a database."""
         instance = self.session.instance
-        telemetry = instance.telemetry
         tables = [table.id for table in instance.catalog.current(name).tables()]
         used = [index.id for table in instance.catalog.current(name).tables() for index in table.indexes]
         _, _, inserted, updated, deleted = self._counts(*tables)
         return DatabaseMetrics(
-            telemetry.committed_in.get(name, 0),
-            telemetry.rolled_back_in.get(name, 0),
+            sum(one.committed.get(name, 0) for one in self._counters()),
+            sum(one.rolled_back.get(name, 0) for one in self._counters()),
             self._counts(*tables, *used)[1],
             inserted,
             updated,
@@ -192,13 +168,15 @@ class Introspection:
     def analysis_metrics(self, table: Table) -> AnalysisMetrics:
         """When a table was sampled, and how much it has changed since."""
         renewer, stored = self.session.instance.renewer, self.snapshot.statistics_of(table)
-        tally = Tally() if renewer is None else renewer.tally(table)
+        if self._table_activity is None:
+            self._table_activity = {} if renewer is None else wait_here(renewer.activity())
+        tally = self._table_activity.get(storage_number(table), TableActivity())
         analyzed_us, autoanalyzed_us = (0, 0) if stored is None else (stored.analyzed_us, stored.autoanalyzed_us)
         asked, unasked = (
             time - UNIX_EPOCH_TO_2000_US if time else None
             for time in (analyzed_us, max(autoanalyzed_us, tally.autoanalyzed_us))
         )
-        return AnalysisMetrics(tally.count - tally.sampled, tally.analyses, tally.autoanalyses, asked, unasked)
+        return AnalysisMetrics(tally.changes, tally.analyses, tally.autoanalyses, asked, unasked)
 
     def index_scans(self, index: Index) -> tuple[int, int]:
         """How often an index was used, and how many rows it found."""

@@ -1,29 +1,23 @@
-"""How many bytes tables, indexes and databases take, by the replicas on this node.
-
-Shards without a replica here are taken to be like those with one, in proportion to their sizes.
-"""
+"""How many bytes tables, indexes and databases take, by samples that the leaders of their shards take."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
-from shardforge.ids import ShardId
 from shardforge.keys import meta_key, prefix_end
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import wait_here
+from shardforge.sql.bulk.amounts import amount_in
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.storage.engine import Engine
-from shardforge.storage.estimation import Amount, Owns, Part, amount_of
+from shardforge.storage.estimation import Amount
 from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
-    from shardforge.txn.following import FollowerStore
-    from shardforge.txn.standby import StandbyStore
+    from shardforge.txn.past.store import PastStore
 
 SEQUENCE_BYTES: Final = 8192
 """The size that PostgreSQL reports for any sequence."""
@@ -33,10 +27,8 @@ DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
 class Sizes:
     """Sizes of what one snapshot of the catalog names; None for what it does not."""
 
-    def __init__(
-        self, store: Store | StandbyStore | FollowerStore, catalogs: CatalogStore, snapshot: CatalogSnapshot
-    ) -> None:
-        self._store = store
+    def __init__(self, store: Store | PastStore, catalogs: CatalogStore, snapshot: CatalogSnapshot) -> None:
+        self._coordinator = store.coordinator
         self._catalogs = catalogs
         self._snapshot = snapshot
 
@@ -92,35 +84,11 @@ class Sizes:
     def _catalog(self, kind: str, database_id: int) -> int:
         """The descriptors of one kind of objects."""
         start = meta_key("catalog", kind, database_id)
-        return self._amount([(start, prefix_end(start))], None).bytes
+        return wait_here(amount_in(self._coordinator, [(start, prefix_end(start))])).bytes
 
     def _index(self, table: Table, index: Index) -> int:
         return self._entries(table, index).bytes
 
     def _entries(self, table: Table, index: Index) -> Amount:
         space = IndexSpace(table, index)
-        return self._amount(space.whole(), space.owner())
-
-    def _amount(self, spans: Iterable[tuple[bytes, bytes]], owns: Owns) -> Amount:
-        store = self._store
-        parts: list[Part] = []
-        sizes: dict[ShardId, int] = {}
-        here: set[ShardId] = set()
-        for start, end in spans:
-            for shard, low, high in store.coordinator.router.shards_of(start, end):
-                yield_point()
-                number = shard.replica.id
-                sizes[number] = sizes.get(number) or shard.replica.size_bytes
-                engine = shard.replica.engine if shard.local else self._followed(number)
-                if engine is not None:
-                    here.add(number)
-                    parts.append((engine, low, high, owns))
-        known = sum(sizes[number] for number in here)
-        scale = sum(sizes.values()) / known if known else 1.0
-        return Amount(*(round(count * scale) for count in amount_of(parts)))
-
-    def _followed(self, shard: ShardId) -> Engine | None:
-        """The engine of this node's replica of a shard that another node leads."""
-        store = self._store
-        replica = store.host.find(shard) if isinstance(store, Store) else None  # the others have only local shards
-        return replica.engine if replica is not None and replica.is_whole else None
+        return wait_here(amount_in(self._coordinator, space.whole(), space))

@@ -6,7 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from shardforge.sql.catalog.sharing.journal import Publication
 from shardforge.sql.catalog.tablelocks import LockOwner
+from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.commit import unknown_outcome
@@ -19,7 +21,7 @@ DECISION_SECONDS: Final = 1.0
 async def decide(instance: Instance, transaction: Transaction) -> None:
     """Commit. Cancelled meanwhile it waits for the decision and tells it, and 40003 if there is none in time.
 
-    Where another node may lead already, there is none in time: the session ends at once.
+    Where this process may have been declared dead, there is none in time: the session ends at once.
     """
     cancelled: asyncio.CancelledError | None = None
     try:
@@ -47,45 +49,84 @@ async def _decision(transaction: Transaction) -> None:
         transaction.on_end = None
 
 
-async def conclude(instance: Instance, end: Callable[..., Awaitable[None]]) -> None:
-    """`end` a committed transaction, and wait until the other nodes have heard of new definitions.
+def publish(session: SessionState, transaction: Transaction, logged: Publication) -> asyncio.Task[None] | None:
+    """Install a committed transaction's definitions, and unlock its tables.
 
-    A cancellation comes too late: raised, it would say that nothing was done. Raises 40003 if the nodes take long then.
+    Returns the task that tells the other processes, unless only temporary objects have changed.
     """
-    announcements, cancelled = instance.announcements, False
+    catalog, overlay = session.instance.catalog, session.overlay
+    assert overlay is not None, "its changes were logged"
+    # Who drops a lasting object has a lock in every process.
+    awaited = session.lock_owner.shared or not all(
+        change.descriptor is None or catalog.is_temporary_here(change.descriptor, overlay) for change in logged.changes
+    )
+    session.overlay = None
+    announcement = catalog.publisher.committed(logged, transaction, overlay, awaited=awaited)
+    catalog.locks.release_all(session.lock_owner)
+    return announcement
+
+
+async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., Awaitable[None]]) -> None:
+    """`end` a committed transaction once all processes have its definitions: its advisory locks last until then.
+
+    A cancellation comes too late: raised, it would say that nothing was done. Raises 40003 if others take long then.
+    """
+    cancelled = False
     try:
+        if announcement is not None:
+            await asyncio.wait({announcement})
         await end(committed=True)
-        if announcements:
-            await asyncio.wait(announcements)
     except asyncio.CancelledError:
         cancelled = True
     if not cancelled:
         return
     try:
         await end(committed=True)
-        if not announcements or not (await asyncio.wait(announcements, timeout=DECISION_SECONDS))[1]:
+        if announcement is None or (await asyncio.wait({announcement}, timeout=DECISION_SECONDS))[0]:
             return
     except asyncio.CancelledError:
         raise unknown_outcome() from None  # cancelled again: who did that is in a hurry
     raise unknown_outcome()
 
 
-def finish_in_background(session: SessionState, transaction: Transaction, drop_temporary: Callable[[], None]) -> None:
-    """Go on without knowing whether a commit succeeds: its table locks and notifications stay until it is decided.
+async def given_back(session: SessionState) -> None:
+    """Wait until other processes have the table locks and the values of sequences that the session has given up.
+
+    The client's next NOWAIT or nextval at another node counts on that. No safety does, so the wait is short.
+    """
+    answers, owner = session.instance.catalog.sequences.give_up(session.sequences.spares), session.lock_owner
+    if owner.releasing is not None:
+        answers.append(owner.releasing)
+        if not owner.shared:
+            owner.releasing = None
+    if not all(answer.done() for answer in answers):
+        await asyncio.wait(answers, timeout=DECISION_SECONDS)
+
+
+def finish_in_background(
+    session: SessionState,
+    transaction: Transaction,
+    logged: Publication | None,
+    advisory: SessionLocks,
+    drop_temporary: Callable[[], None],
+) -> None:
+    """Go on without knowing whether a commit succeeds: its locks and notifications stay until it is decided.
 
     Whoever got one of the locks now would not know of an index that the commit may yet bring. When nobody can tell how
-    it ended, they stay as long as this leader term, and nobody is notified.
+    it ended, they stay as long as this membership, and nobody is notified.
     """
     owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
-    overlay, catalog = session.overlay, session.instance.catalog
-    publish = session.channels.leave_behind() if session.channels.changed else None
+    catalog = session.instance.catalog
+    unlock = advisory.keep_until_decided()
+    notify = session.channels.leave_behind() if session.channels.changed else None
 
     def ended(committed: bool) -> None:
-        if committed and overlay is not None:
-            session.instance.publish(overlay)
+        if committed:
+            catalog.publisher.committed(logged, transaction, awaited=False)
         catalog.locks.release_all(owner)
-        if committed and publish is not None:
-            publish()
+        unlock()
+        if notify is not None:
+            notify(committed)
         if session.ended:  # it could not know of temporary tables that this commit has brought
             drop_temporary()
 

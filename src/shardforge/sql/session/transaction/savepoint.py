@@ -12,6 +12,7 @@ from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.cursors import Cursor
 from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction.commit import given_back
 
 
 @dataclass(slots=True)
@@ -101,6 +102,7 @@ class Savepoints:
         for cursor in [one for one in session.cursors.values() if one not in savepoint.cursors]:
             del session.cursors[cursor.name]
             await cursor.close()
+        await given_back(session)
 
     def undo_keeping_locks(self, name: str) -> None:
         """Undo what has been done since, for a statement that begins again. The locks stay, so that it ends."""

@@ -6,12 +6,15 @@ ALTER SEQUENCE copies the position to a new storage. A value that the old one ga
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sequences import defined
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode, TableLocks
 from shardforge.sql.session.process import Process
+
+T = TypeVar("T")
 
 
 class SequenceUse:
@@ -22,19 +25,24 @@ class SequenceUse:
         self._locks = locks
         self._catalog = catalog
 
+    @property
+    def statement_us(self) -> int:
+        """See `SequenceUser`."""
+        return self._process.statement_us
+
     def find(self, oid: int) -> Sequence | None:
         """See `SequenceUser`."""
         return self._catalog().sequence_by_id(oid)
 
-    async def locked(self, oid: int, use: Callable[[Sequence], Awaitable[None]]) -> None:
+    async def locked(self, oid: int, use: Callable[[Sequence], Awaitable[T]]) -> T:
         """See `SequenceUser`.
 
-        PostgreSQL keeps the lock. Here it is given back at once: a client of another node may have no transaction yet.
+        PostgreSQL keeps the lock. Here it is given back at once: most values are taken without it.
         """
         locks, owner, settings = self._locks, self._process.lock_owner, self._process.settings
         before = owner.held.get(oid, 0)
         await locks.acquire(owner, oid, TableLockMode.ROW_EXCLUSIVE, timeout_ms=settings.lock_timeout_ms)
         try:
-            await use(defined(self, oid))
+            return await use(defined(self, oid))
         finally:
             locks.release(owner, oid, before)

@@ -1,7 +1,7 @@
-"""Sessions that read older data: on a node while nobody leads, and on a follower of the leading node.
+"""Sessions that read older data: follower reads, and those of a standby, which is a node without a majority.
 
-Both are read only. A standby stands at one timestamp, and what a read accepts is asked of its consistency level. A
-follower's statement takes the newest closed timestamp, together with the catalog of that timestamp and without waiting
+Both are read only. On a standby, a session may have a consistency level that accepts no old data. A
+statement takes the newest closed timestamp, together with the catalog of that timestamp and without waiting
 in between; what has drawn one earlier (a REPEATABLE READ transaction, a block with a cursor open) keeps both.
 Invariant: a statement over tables reads at a timestamp with the schema of that timestamp, and none reads strongly.
 """
@@ -18,7 +18,6 @@ from shardforge.sql.session.outcome import Row
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.settings.values import LEVEL, Settings
 from shardforge.txn.coordinator import Isolation, Transaction
-from shardforge.txn.following import FollowerStore
 
 
 class Stream:
@@ -52,18 +51,16 @@ class Past:
         """The catalog of a timestamp that the transaction keeps; None: statements are bound to the current one."""
         self._drawn: CatalogSnapshot | None = None
         self._streams: WeakSet[Stream] = WeakSet()
+        assert instance.follower is not None, "it reads the past"
+        self._store = instance.follower
         self._instance = instance
         self._settings = settings
         self._catalog = catalog
 
     @property
-    def _follower(self) -> FollowerStore | None:
-        return self._instance.follower
-
-    @property
     def hint(self) -> str:
         """The hint for a client that tries to write."""
-        if self._follower is None:
+        if self._instance.standby:
             return ""
         return f"This session reads on a follower. Connect without {LEVEL} to write."
 
@@ -76,12 +73,10 @@ class Past:
 
     def look(self, transaction: Transaction | None) -> None:
         """A statement comes: the catalog that it is bound to is the newest that can be read."""
-        follower = self._follower
-        if follower is not None:
-            follower.wanted()
-            follower.advance()
-            if transaction is None or not self._keeps(transaction):
-                self.schema = None
+        self._store.wanted()
+        self._store.advance()
+        if transaction is None or not self._keeps(transaction):
+            self.schema = None
 
     def _keeps(self, transaction: Transaction) -> bool:
         """Whether the transaction's next statement reads at the same timestamp as its last one."""
@@ -97,21 +92,20 @@ class Past:
             raise TransactionError(
                 f"cannot execute {prepared.kind.upper()} in a read-only transaction",
                 "25006",
-                detail=detail if self._follower is None else "",
+                detail=detail if self._instance.standby else "",
                 hint=self.hint,
             )
-        if prepared.locks and self._follower is None:
+        if prepared.locks and self._instance.standby:
             self._check_standby()
 
     def check_names(self) -> None:
         """A name was not found. Raises 57P03 where the session accepts no catalog as old as a standby's."""
-        if self._follower is None:
+        if self._instance.standby:
             self._check_standby()
 
     def _check_standby(self) -> None:
-        instance = self._instance
         level, age_us_max = self._settings.show(LEVEL), self._age_us_max()
-        age_us = instance.clock.monotonic_ns() // 1000 - instance.standby_us
+        age_us = self._store.age_us
         if level == "strong" or (age_us_max is not None and age_us > age_us_max):
             raise ConsensusError(
                 f"this node cannot reach a majority of the cluster, which a {level} read needs",
@@ -121,8 +115,7 @@ class Past:
 
     def ready_now(self, prepared: Prepared) -> bool:
         """Whether a statement of one key may be answered outside a transaction, at the timestamp of this moment."""
-        follower = self._follower
-        if follower is None or not follower.ready(self._age_us_max()):
+        if self._instance.standby or not self._store.ready(self._age_us_max()):
             return False
         return prepared.catalog_version == self._catalog().version
 
@@ -133,9 +126,6 @@ class Past:
 
         Raises ConsensusError 57P03 when there is nothing that it accepts.
         """
-        if self._follower is None:
-            transaction.begin_statement()
-            return prepared
         if not prepared.locks:
             return prepared
         if self._keeps(transaction):
@@ -143,7 +133,8 @@ class Past:
             return refreshed(prepared)
         transaction.begin_statement()
         self.schema = None
-        await self._wait(self._follower)
+        if not self._instance.standby:  # nothing newer will come, and `check` has looked at the age
+            await self._wait()
         # Nothing is awaited from here on that has to wait: timestamp and catalog are of one moment.
         prepared = refreshed(prepared)
         await transaction.read_timestamp()
@@ -152,17 +143,17 @@ class Past:
             self.schema = self._drawn
         return prepared
 
-    async def _wait(self, follower: FollowerStore) -> None:
-        if await follower.wait_ready(self._age_us_max()):
+    async def _wait(self) -> None:
+        if await self._store.wait_ready(self._age_us_max()):
             return
-        if not follower.whole:
+        if not self._store.whole:
             raise ConsensusError(
                 "this node does not hold all shards any more",
                 hint="Connect again: another node answers.",
             )
         raise ConsensusError(
             "what this node can read is older than replication.max_staleness_ms",
-            detail=f"It is {follower.age_us / 1e6:.1f} seconds old.",
+            detail=f"It is {self._store.age_us / 1e6:.1f} seconds old.",
             hint=f"SET {LEVEL} = 'eventual' reads it all the same. Connect again to be served by another node.",
         )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -14,6 +15,7 @@ import pytest
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node.node import Node
+from shardforge.shard.leader import endings
 from shardforge.sql.bulk import encoding
 from shardforge.sql.session.copy import bulk
 from shardforge.sql.session.session import Session
@@ -157,10 +159,10 @@ async def test_nobody_waits_while_files_are_made(files: list[int], monkeypatch: 
     staging, going_on = asyncio.Event(), asyncio.Event()
     stage = commit.stage
 
-    async def held(*arguments: Any) -> None:
+    async def held(*arguments: Any) -> bool:
         staging.set()
         await going_on.wait()
-        await stage(*arguments)
+        return await stage(*arguments)
 
     monkeypatch.setattr(commit, "stage", held)
     monkeypatch.setattr(loaded, "AHEAD_MIN_US", loaded.AHEAD_MAX_US)
@@ -184,14 +186,14 @@ async def test_nobody_waits_while_files_are_made(files: list[int], monkeypatch: 
 @pytest.mark.interpreted
 async def test_no_client_is_told_before_its_rows_are_there(monkeypatch: pytest.MonkeyPatch) -> None:
     linking, going_on = asyncio.Event(), asyncio.Event()
-    link = commit.link
+    link = endings._end_mark
 
-    async def held(*arguments: Any) -> bool:
+    async def held(*arguments: Any) -> None:
         linking.set()
         await going_on.wait()
-        return await link(*arguments)
+        await link(*arguments)
 
-    monkeypatch.setattr(commit, "link", held)
+    monkeypatch.setattr(endings, "_end_mark", held)
     monkeypatch.setattr(loaded, "AHEAD_MIN_US", loaded.AHEAD_MAX_US)
     config = replace(MEMORY, replication=replace(MEMORY.replication, async_replication=True))
     async with node_with_rows(config) as (node, session), copying(session, COMMAND) as copy:
@@ -208,7 +210,7 @@ async def test_no_client_is_told_before_its_rows_are_there(monkeypatch: pytest.M
 def left(node: Node) -> int:
     """Intents, and pieces of files."""
     assert node.instance is not None, "running"
-    engines = [one.replica.engine for one in node.instance.store.participants]
+    engines = [replica.engine for replica in node.instance.store.host.replicas]
     return sum(1 for engine in engines for kind in (b"i", b"f") for _ in engine.scan(kind, kind + b"\xff"))
 
 
@@ -223,23 +225,24 @@ async def test_the_next_start_ends_what_a_crash_left_half_done(
         cluster=replace(MEMORY.cluster, data_directory=str(tmp_path / "data")),
         sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=3),
     )
+    reached, going_on = asyncio.Event(), asyncio.Event()
+    owner, name = (endings, "_end_mark") if decided else (commit.CommitProcess, "_decide")
+    step = getattr(owner, name)
+
+    async def held(*arguments: Any) -> Any:
+        reached.set()
+        await going_on.wait()
+        return await step(*arguments)
+
     async with node_with_rows(config) as (node, session):
-        with monkeypatch.context() as patched:
-            if decided:
-
-                async def lost(*_: Any) -> bool:
-                    return False
-
-                patched.setattr(commit, "link", lost)
-                assert await copied(session, COMMAND, "".join(LINES)) == "COPY 600"
-            else:
-                about_to = asyncio.Event()
-                patched.setattr(commit.CommitProcess, "_decide", lambda _: about_to.set())
-                task = asyncio.create_task(copied(session, COMMAND, "".join(LINES)))
-                await about_to.wait()
-                task.cancel()
-                await asyncio.gather(task, return_exceptions=True)
-            assert left(node)
+        monkeypatch.setattr(owner, name, held)
+        task = asyncio.create_task(copied(session, COMMAND, "".join(LINES)))
+        await reached.wait()
+        assert left(node)
+        shutil.copytree(tmp_path / "data", tmp_path / "crashed")  # what a crash at this moment leaves
+        going_on.set()
+        assert await task == "COPY 600"
+    config = replace(config, cluster=replace(config.cluster, data_directory=str(tmp_path / "crashed")))
     async with running_node(config) as node:
         session = session_of(node)
         rows = 650 if decided else 50

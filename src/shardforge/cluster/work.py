@@ -1,0 +1,130 @@
+"""The work that shards give to processes: its weight, the moves that even it out, and the shards that are too much.
+
+A shard weighs its requests a second, and a little more, so that idle shards are spread by their number. The meta shard
+also weighs a share of all the others, because its leader gives their timestamps.
+Small shards are placed by work alone, and so are the loaded ones while some process is busy. The rest is placed by
+bytes (`rebalance.py`). No shard is placed by both, so neither undoes the other's moves.
+PURE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+from shardforge.cluster.goal import Goal, voters_of
+from shardforge.cluster.placement import Move, ShardState, View
+from shardforge.cluster.rebalance import MIB, worthwhile
+from shardforge.cluster.usage import BUSY, LOAD_MIN
+from shardforge.ids import META_SHARD, NodeId, ShardId
+
+IDLE_LOAD = 20.0
+"""The weight of an idle shard, in requests a second. Background work stays below it, and moves nothing."""
+CONTROLLER_SHARE = 0.08
+"""The controller's own work, as a share of the work of all leaders."""
+SMALL_BYTES = 8 * MIB
+SHARDS_A_PROCESS = 1.5
+"""Load is cut until a process's due is so many shards. Fewer cannot be spread evenly, and more cost log entries."""
+BUSY_AMONG_SEVERAL = 0.5
+"""The first split makes commits cross shards. Later ones cost less, so they come at this share of a process's time."""
+UNEVEN = 1.25
+"""A process can take work from one that computes so many times as much."""
+OWN_SHARE = 0.75
+"""A leader whose own clients send more of a shard's requests would only pay for messages if another led a part."""
+
+
+def weights(shards: Sequence[ShardState]) -> dict[ShardId, float]:
+    """The weight of leading each shard."""
+    found = {shard.id: shard.load + IDLE_LOAD for shard in shards if shard.id != META_SHARD}
+    meta = sum(shard.load for shard in shards if shard.id == META_SHARD)
+    return found | {META_SHARD: meta + CONTROLLER_SHARE * sum(found.values())}
+
+
+def lone_shard(shards: Sequence[ShardState]) -> tuple[ShardState, NodeId] | None:
+    """The only data shard of a cluster, with the controller. Led there, it gets its timestamps without a message."""
+    if len(shards) != 2:
+        return None
+    meta, data = sorted(shards, key=lambda shard: shard.id)
+    return (data, meta.leader) if meta.id == META_SHARD and meta.leader is not None else None
+
+
+def placed_by_work(view: View, shards: Sequence[ShardState]) -> list[ShardState]:
+    """The meta shard, which only counts, and the shards that move for their work."""
+    pressed = any(use.busy >= BUSY_AMONG_SEVERAL for use in view.use.values())
+    loaded = max(IDLE_LOAD, sum(shard.load for shard in shards) / max(1, 2 * len(shards)))
+    return [s for s in shards if s.id == META_SHARD or s.size_bytes < SMALL_BYTES or (pressed and s.load > loaded)]
+
+
+def work_moves(
+    view: View,
+    shards: Sequence[ShardState],
+    goals: Mapping[ShardId, Goal],
+    free: Collection[ShardId],
+    threshold: float,
+    room: int,
+) -> list[Move]:
+    """At most `room` moves of `free` shards, which even out the weight that nodes vote for, and so can lead."""
+    weight = weights(shards)
+    work = dict.fromkeys(sorted(view.ready), 0.0)
+    offers: dict[NodeId, list[ShardState]] = {node: [] for node in work}
+    for shard in sorted(shards, key=lambda shard: (-weight[shard.id], shard.id)):
+        if shard.id != META_SHARD:
+            for node in view.ready & (goals[shard.id].voters if shard.id in goals else voters_of(shard.members)):
+                work[node] += weight[shard.id]
+                if shard.id in free and node not in shard.arrived and not stays_with_user(view, shard, node):
+                    offers[node].append(shard)
+        elif shard.leader in work:
+            work[shard.leader] += weight[shard.id] * view.factor  # as every other shard counts once for each voter
+    band = threshold * sum(work.values()) / max(1, len(work))
+    moves: dict[ShardId, Move] = {}
+
+    def best() -> Move | None:
+        nodes = sorted(work, key=work.__getitem__)
+        for source in reversed(nodes):
+            for target in nodes:
+                gap = work[source] - work[target]
+                useful = [s for s in offers[source] if s.id not in moves and worthwhile(gap, weight[s.id])]
+                if gap <= band or not useful:
+                    break
+                for shard in useful:
+                    if view.suits(shard, source, target):
+                        return Move(shard.id, source, target)
+        return None
+
+    while len(moves) < room and (move := best()) is not None:
+        moves[move.shard] = move
+        work[move.source] -= weight[move.shard]
+        work[move.target] += weight[move.shard]
+    return list(moves.values())
+
+
+def stays_with_user(view: View, shard: ShardState, node: NodeId) -> bool:
+    """Whether a node leads a shard that it uses most, and has the time for it."""
+    return shard.user == shard.leader == node and view.use_of(node).busy < BUSY
+
+
+def fair_load(view: View, shards: Sequence[ShardState]) -> float:
+    """The requests a second above which a shard is too large a piece of the cluster's work."""
+    total = sum(shard.load for shard in shards if shard.id != META_SHARD)
+    return max(LOAD_MIN, total / (SHARDS_A_PROCESS * max(1, len(view.ready))))
+
+
+def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> list[ShardState]:
+    """The shards that a split would relieve, the heaviest first. `load_max` is `sharding.max_shard_load`."""
+    fair, lone = fair_load(view, shards), lone_shard(shards)
+    found = []
+    for shard in shards:
+        leader = shard.leader
+        if shard.id == META_SHARD or leader is None or not load_max or shard.load <= min(fair, load_max):
+            continue
+        takers = [n for n in view.ready - {leader} if n in shard.members.voters or view.allows(shard, leader, n)]
+        use = view.use_of(leader)
+        too_many = shard.load > load_max and lone != (shard, leader)
+        too_busy = (
+            shard.load > fair
+            and shard.own_share < OWN_SHARE
+            and use.busy >= (BUSY if lone else BUSY_AMONG_SEVERAL)
+            and any(view.use_of(node).running * UNEVEN < use.running for node in takers)
+        )
+        if takers and (too_many or too_busy):
+            found.append(shard)
+    return sorted(found, key=lambda shard: -shard.load)

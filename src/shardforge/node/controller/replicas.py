@@ -1,0 +1,109 @@
+"""Makes and removes replicas, and changes the members of their groups, one step at a time.
+
+A step that fails is only logged, because the next round finds it still to be done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable, Mapping
+
+from msgspec.structs import replace
+
+from shardforge.cluster.goal import Goal, Step, next_step, nodes_of
+from shardforge.errors import DatabaseError
+from shardforge.ids import NodeId, ShardId
+from shardforge.node.agent import CREATE, DROP
+from shardforge.node.controller.overview import ShardSight
+from shardforge.node.reports import Drop
+from shardforge.node.shard_leaders import ShardLeaders
+from shardforge.raft.confchange import ChangeKind, ConfChange
+from shardforge.shard.calls import Calls
+from shardforge.shard.descriptor import ShardDescriptor
+
+REPEAT_SECONDS = 0.9
+"""A step is not repeated sooner, because the report that calls for it may be older than the step."""
+
+log = logging.getLogger("shardforge.cluster")
+
+
+def described(change: ConfChange) -> str:
+    """A membership change in words."""
+    words = {
+        ChangeKind.ADD_VOTER: "votes",
+        ChangeKind.ADD_LEARNER: "learns",
+        ChangeKind.REMOVE: "goes",
+    }
+    return ", ".join(f"node {c.node} {words.get(c.kind, c.kind.name)}" for c in change.changes)
+
+
+class ReplicaKeeper:
+    """Brings the replicas of nodes in line with the plan."""
+
+    def __init__(self, calls: Calls, leaders: ShardLeaders, event: Callable[[str], None]) -> None:
+        self._calls = calls
+        self._leaders = leaders
+        self._event = event
+        self._taken: dict[ShardId, tuple[Step, float]] = {}
+
+    async def step(self, goals: Iterable[tuple[ShardSight, Goal]], alive: Collection[NodeId], now: float) -> bool:
+        """Take each shard's next step towards its goal, all at once; whether any was taken."""
+        self._taken = {shard: taken for shard, taken in self._taken.items() if now - taken[1] < REPEAT_SECONDS}
+        steps = []
+        for shard, goal in goals:
+            step = next_step(shard.members, goal, shard.match, shard.last, alive)
+            taken = self._taken.get(shard.descriptor.id)
+            if step and shard.leader and not shard.changing and (taken is None or taken[0] != step):
+                self._taken[shard.descriptor.id] = step, now
+                steps.append(self._take(shard.descriptor, shard.leader, step))
+        return any(await asyncio.gather(*steps))
+
+    async def _take(self, shard: ShardDescriptor, leader: NodeId, step: Step) -> bool:
+        try:
+            for node in step.create:
+                await self._create(shard, node)
+            if await self._leaders.change(leader, shard.id, step.change):
+                self._event(f"shard {shard.id}: {described(step.change)}")
+                return True
+        except DatabaseError as error:
+            log.debug("shard %d is not changed now: %s", shard.id, error)
+        return False
+
+    async def _create(self, descriptor: ShardDescriptor, node: NodeId) -> None:
+        await self._calls.to(node, CREATE, [replace(descriptor, voters=())])
+
+    async def make_missing(self, sights: Iterable[ShardSight], holdings: Mapping[NodeId, set[ShardId]]) -> None:
+        """Have members make replicas that they miss: they got a shard's state from after it was split."""
+        for sight in sights:
+            for node in sorted(sight.nodes):
+                if node in holdings and sight.descriptor.id not in holdings[node]:
+                    try:
+                        await self._create(sight.descriptor, node)
+                    except DatabaseError as error:
+                        log.debug("node %d has no shard %d yet: %s", node, sight.descriptor.id, error)
+
+    async def remove_spare(
+        self, node: NodeId, held: set[ShardId], sights: Mapping[ShardId, ShardSight], heirs: Mapping[ShardId, ShardId]
+    ) -> set[ShardId]:
+        """Have a node delete replicas that their groups removed, and those of ended shards; which they are."""
+        gone = [drop for shard in sorted(held) if shard in sights and (drop := await self._spare(sights[shard], node))]
+        gone += [Drop(shard, 0, heirs[shard]) for shard in sorted(held) if shard in heirs]
+        try:
+            if gone:
+                await self._calls.to(node, DROP, gone)
+        except DatabaseError as error:
+            log.debug("node %d keeps replicas for now: %s", node, error)
+        return {drop.shard for drop in gone}
+
+    async def _spare(self, shard: ShardSight, node: NodeId) -> Drop | None:
+        """How to remove a replica, if its group's leader says now that it is none of it."""
+        members = shard.members
+        if shard.leader is None or members.voters_outgoing or node in nodes_of(members):
+            return None
+        try:
+            index = await self._leaders.spare(shard.leader, shard.descriptor.id, node)
+        except DatabaseError as error:
+            log.debug("node %d keeps its replica of shard %d: %s", node, shard.descriptor.id, error)
+            return None
+        return Drop(shard.descriptor.id, index)

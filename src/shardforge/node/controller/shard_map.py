@@ -1,0 +1,327 @@
+"""The controller's map of shards: it splits and merges them, and keeps the stored rows in line with what they say.
+
+    split:  parent: Begin  ->  row: "the child comes out of the parent"  ->  parent: Split  ->  both rows
+    merge:  both: Begin  ->  row: "right goes into left"  ->  right: Seal  ->  left: Absorb, ..., Merge  ->  rows
+
+Each attempt has a number, and a shard takes only the commands of the highest one that has begun in it. So an attempt of
+unknown outcome is settled by a higher Begin in the parent, or in the left shard: behind it, that shard's state tells
+for good. This is the same for a lost answer and for the work of a former controller.
+
+Invariant: what is acknowledged for a key of the right shard is applied before its Seal, or after the Merge.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from shardforge.errors import ConsensusError, DatabaseError, QueryError
+from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.keys import meta_key
+from shardforge.node.shard_leaders import CUT, ORDER, PAGE, SEAL, ShardLeaders
+from shardforge.ports import Clock
+from shardforge.shard.access import Access
+from shardforge.shard.calls import A, Method, R
+from shardforge.shard.command import Absorb, Begin, Merge, Seal
+from shardforge.shard.descriptor import ShardDescriptor, Span, tiles
+from shardforge.shard.weights import size_of
+from shardforge.storage.engine import Pair
+from shardforge.txn.shards import shardmap
+from shardforge.txn.shards.controller_term import ControllerTerm
+from shardforge.txn.shards.shardmap import NOBODY, ShardRow, row_of
+
+MERGED_BYTES_MAX = 8 << 20
+"""The largest right shard that is merged. Its readers and writers wait for as long as copying it takes."""
+COPY_SECONDS = 5.0
+LOOK_SECONDS = 1.0
+RETRY_SECONDS = 0.1
+NEXT_ID = meta_key("shard", "next")
+
+T = TypeVar("T")
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class ShardMap:
+    """The shards during one controller's term. Methods that wait raise DatabaseError."""
+
+    def __init__(
+        self,
+        term: ControllerTerm,
+        access: Access,
+        clock: Clock,
+        leaders: ShardLeaders,
+        leader_of: Callable[[ShardId], NodeId | None],
+    ) -> None:
+        self.rows: dict[ShardId, ShardRow] = {}
+        self._term = term
+        self._access = access
+        self._clock = clock
+        self._leaders = leaders
+        self._leader_of = leader_of
+        self._next_id = 0
+        self._writing = asyncio.Lock()
+        self._working: dict[ShardId, asyncio.Task[Any]] = {}
+        self._closed = False
+
+    # ---- which shards there are ------------------------------------------------------------------
+
+    @property
+    def shards(self) -> list[ShardDescriptor]:
+        """The known shards, in key order."""
+        return [shard.descriptor for shard in self._access.router.shards if shard.descriptor.epoch]
+
+    @property
+    def whole(self) -> bool:
+        """Whether every shard is known."""
+        return tiles(self.shards)
+
+    @property
+    def busy(self) -> set[ShardId]:
+        """The shards that are being split or merged."""
+        return set(self._working)
+
+    @property
+    def heirs(self) -> dict[ShardId, ShardId]:
+        """The shards that have ended, each with the one that it became a part of."""
+        return {row.id: row.heir for row in self.rows.values() if row.ended}
+
+    def find(self, shard: ShardId) -> ShardDescriptor:
+        """One shard. Raises QueryError 42704, ConsensusError while it may be among those that are not known."""
+        for found in self.shards:
+            if found.id == shard:
+                return found
+        if not self.whole:
+            raise ConsensusError(f"nothing is known of shard {shard} yet", hint="Try again in a moment.")
+        raise QueryError(f"there is no shard {shard}", "42704")
+
+    async def load(self) -> None:
+        """Read the rows."""
+        self.rows = {row.id: row for row in map(shardmap.decode_row, await self._term.read(shardmap.SHARDS_START))}
+        self._next_id = max(map(int.from_bytes, await self._term.read(NEXT_ID)), default=0)
+        self._seed()
+
+    def _seed(self) -> None:
+        self._access.seed(shardmap.existing(self.rows, self.shards))
+
+    async def run(self) -> None:
+        """Keep the rows true until cancelled."""
+        while True:
+            try:
+                await self.keep_up()
+            except DatabaseError as error:
+                log.debug("the shard map is not up to date yet: %s", error)
+            settled = self.whole and all(row.settled for row in self.rows.values())
+            await self._clock.sleep(LOOK_SECONDS if settled else RETRY_SECONDS)
+
+    async def keep_up(self) -> None:
+        """Begin to settle what is half done, and write down the shards whose rows are missing or out of date."""
+        doubtful = self.busy
+        for row in [row for row in self.rows.values() if not row.settled]:
+            if doubtful.isdisjoint(_concerned(row)):
+                self._begin(_concerned(row), partial(self._settle, row))
+            doubtful.update(_concerned(row))
+        for shard in self.shards:
+            known = self.rows.get(shard.id)
+            if known and not known.ended and known.epoch != shard.epoch and shard.id not in doubtful:
+                self._begin([shard.id], partial(self._correct, shard.id))
+        if not self.whole:
+            self._seed()
+            await self._access.locate()
+        elif any(shard.id not in self.rows for shard in self.shards):
+            await self.write([])
+
+    async def _correct(self, shard: ShardId) -> None:
+        """Either the row or the router is out of date, so the shard is asked."""
+        await self.write([row_of(await self._order(shard, Begin(await self._term.attempt())))])
+        await self._access.locate()
+
+    async def write(self, rows: Sequence[ShardRow], gone: Sequence[ShardId] = ()) -> None:
+        """Write rows, with those that are missing, and delete others, all or none. What is sticky stays so."""
+        async with self._writing:
+            new = {shard.id: row_of(shard) for shard in self.shards if shard.id not in self.rows}
+            new |= {row.id: shardmap.kept_sticky(row, self.rows.get(row.id)) for row in rows}
+            values = {shardmap.shard_key(row.id): shardmap.encode_row(row) for row in new.values()}
+            deleted = dict.fromkeys(map(shardmap.shard_key, gone))
+            self.rows |= {row.id: row for row in new.values() if not row.settled}  # a failed commit may have counted
+            await self._term.write({NEXT_ID: self._next_id.to_bytes(8), **values, **deleted})
+            self.rows = {shard: row for shard, row in (self.rows | new).items() if shard not in gone}
+
+    # ---- one piece of work for a shard at a time -------------------------------------------------
+
+    def _begin(self, shards: Sequence[ShardId], work: Callable[[], Awaitable[T]]) -> asyncio.Task[T]:
+        """Begin work that ends with the controller, and not with whoever waits for it."""
+
+        def ended(task: asyncio.Task[T]) -> None:
+            for shard in shards:
+                del self._working[shard]
+            if not task.cancelled() and (error := task.exception()) is not None:
+                level = logging.DEBUG if isinstance(error, DatabaseError) else logging.ERROR
+                log.log(level, "the work on shards %s failed", shards, exc_info=error)
+
+        task = asyncio.ensure_future(work())
+        task.add_done_callback(ended)
+        self._working |= dict.fromkeys(shards, task)
+        return task
+
+    async def _reshape(self, shards: Sequence[ShardId], work: Callable[[], Awaitable[T]]) -> T:
+        while earlier := [self._working[shard] for shard in shards if shard in self._working]:
+            await asyncio.wait(earlier)
+        if any(not row.settled and not {*shards}.isdisjoint(_concerned(row)) for row in self.rows.values()):
+            raise ConsensusError(f"what shard {shards[0]} is now is still to be written down", hint="Try again.")
+        if not self._closed:
+            task = self._begin(shards, work)
+            await asyncio.wait([task])
+            if not task.cancelled():
+                return task.result()
+        raise ConsensusError("another node is the controller by now", hint="See cluster shards, and try again.")
+
+    async def close(self) -> None:
+        """End all work. The next controller settles it."""
+        self._closed = True
+        tasks = list(self._working.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def ask(self, shard: ShardId, method: Method[A, R], argument: A) -> R:
+        """Call the leader of a shard."""
+        leader = self._leader_of(shard)
+        if leader is None:  # no report has a new shard yet
+            leader = next((one.node for one in self._access.router.shards if one.id == shard and one.tenure), None)
+        if leader is None:
+            raise ConsensusError(f"shard {shard} has no leader", hint="Try again.")
+        return await self._leaders.ask(leader, method, argument)
+
+    async def _order(self, shard: ShardId, command: Begin | Seal | Absorb | Merge) -> ShardDescriptor:
+        return await self.ask(shard, ORDER, (shard, command))
+
+    async def _attempt(self, row: ShardRow, work: Callable[[], Awaitable[ShardDescriptor]]) -> None:
+        """Write down an intention, carry it out, and write down what became of it."""
+        await self.write([row])
+        try:
+            after = await work()
+        except DatabaseError:
+            if not await self._settle(row):
+                raise
+        else:
+            await self._conclude(row, after)
+
+    async def _conclude(self, row: ShardRow, after: ShardDescriptor) -> None:
+        await self.write([row_of(after), replace(row, parent=NOBODY, ended=row.merging)])
+        until = self._clock.monotonic_ns() + LOOK_SECONDS * 1e9
+        while self._clock.monotonic_ns() < until and not self._routes(after):
+            self._access.search()
+            await self._clock.sleep(RETRY_SECONDS / 5)
+
+    def _routes(self, shard: ShardDescriptor) -> bool:
+        """Whether the new tenures have told this node of a split or merge. Whoever asked for it expects to see it."""
+        return self.whole and self._access.router.shard_of(shard.span.start).descriptor.span == shard.span
+
+    async def _settle(self, row: ShardRow) -> bool:
+        """Find out what became of an intention, and undo what there is of a failed one; whether it was carried out."""
+        attempt = await self._term.attempt()
+        after = await self._order(row.heir if row.merging else row.parent, Begin(attempt))
+        if shardmap.ended(row, after) if row.merging else shardmap.born(row, after):
+            await self._conclude(row, after)
+            return True
+        if row.merging:
+            right = await self._unseal(row.id, attempt)
+            await self._order(row.heir, Absorb(attempt, row.span, True, ()))
+            await self.write([row_of(right)])
+        else:
+            await self.write([], [row.id])
+        return False
+
+    async def _unseal(self, shard: ShardId, attempt: int) -> ShardDescriptor:
+        await self._order(shard, Begin(attempt))
+        return await self._order(shard, Seal(attempt, sealed=False))
+
+    # ---- splits and merges -----------------------------------------------------------------------
+
+    async def split(self, shard: ShardId, at: bytes, *, sticky: bool = False) -> ShardId:
+        """Split a shard at a key; the new shard, which has the upper part. Raises QueryError 22023."""
+        self.check_divisible(shard)
+        return await self._reshape([shard], partial(self._split, shard, at, sticky=sticky))
+
+    def check_divisible(self, shard: ShardId) -> None:
+        """Raise QueryError 42704 if there is no such shard, and 0A000 for the meta shard."""
+        if self.find(shard).id == META_SHARD:
+            raise QueryError("the meta shard is never split", "0A000")
+
+    async def _split(self, shard: ShardId, at: bytes, *, sticky: bool) -> ShardId:
+        if not (self.rows or self.whole):  # the child needs an id that no shard has
+            raise ConsensusError("not every shard is known yet", hint="Try again in a moment.")
+        attempt = await self._term.attempt()
+        before = await self._order(shard, Begin(attempt))
+        if not before.span.start < at < before.span.end:
+            raise QueryError(f"the key is not inside shard {shard}", "22023")
+        child = ShardId(max(self._next_id, 1 + max([*self.rows, *(one.id for one in self.shards)])))
+        self._next_id = child + 1
+        row = ShardRow(child, Span(at, before.span.end), before.epoch + 1, shard, sticky=sticky)
+        await self._attempt(row, lambda: self.ask(shard, CUT, (shard, attempt, at, child)))
+        return child
+
+    async def merge(self, left: ShardId) -> ShardId:
+        """Make the next shard a part of `left`; which one that was. Raises QueryError 42704, 0A000, 55000."""
+        if left == META_SHARD:
+            raise QueryError("the meta shard is never merged", "0A000")
+        right = self._access.router.shard_of(self.find(left).span.end).descriptor
+        if not right.epoch:
+            raise ConsensusError(f"the shard after shard {left} is not known yet", hint="Try again in a moment.")
+        if right.id == META_SHARD:
+            raise QueryError(f"the shard after shard {left} is the meta shard, which is never merged", "0A000")
+        await self._reshape([left, right.id], partial(self._merge, left, right.id))
+        return right.id
+
+    async def _merge(self, left: ShardId, right: ShardId) -> None:
+        async for _ in self._pages(right, 0):
+            continue  # a shard that is too large is refused before it is sealed
+        # Leftovers are cleared under a number of their own, or a repeated call could clear a part of the copy.
+        clearing, attempt = await self._term.attempt(), await self._term.attempt()
+        low, high = await self._order(left, Begin(clearing)), await self._order(right, Begin(attempt))
+        if low.span.end != high.span.start:
+            raise ConsensusError(f"shard {left} was split or merged meanwhile", hint="Try again.")
+        await self._order(left, Absorb(clearing, high.span, True, ()))
+        await self._order(left, Begin(attempt))
+        await self._attempt(replace(row_of(high), heir=left), partial(self._absorb, low, high, attempt))
+
+    async def _absorb(self, left: ShardDescriptor, right: ShardDescriptor, attempt: int) -> ShardDescriptor:
+        try:
+            merge = await self._copy(left, right, attempt)
+        except DatabaseError:  # no Merge was sent, so the right shard need not wait until the left one answers
+            await self._unseal(right.id, await self._term.attempt())
+            raise
+        return await self._order(left.id, merge)
+
+    async def _copy(self, left: ShardDescriptor, right: ShardDescriptor, attempt: int) -> Merge:
+        merge = await self.ask(right.id, SEAL, (right.id, attempt, left.epoch + 1))
+        until = self._clock.monotonic_ns() + COPY_SECONDS * 1e9
+        async for pairs in self._pages(right.id, attempt):
+            await self._order(left.id, Absorb(attempt, right.span, False, pairs))
+            if self._clock.monotonic_ns() > until:
+                raise ConsensusError(f"copying shard {right.id} takes too long", hint="Try again in a moment.")
+        return merge
+
+    async def _pages(self, shard: ShardId, attempt: int) -> AsyncIterator[list[Pair]]:
+        """A shard's versions, intents and records. Raises QueryError 55000 where a copy would take long."""
+        at, size = b"", 0
+        while pairs := await self.ask(shard, PAGE, (shard, attempt, at)):
+            at, size = pairs[-1][0] + b"\x00", size + size_of(pairs)
+            if size > MERGED_BYTES_MAX:
+                raise QueryError(
+                    f"shard {shard} is too large to be merged with the one before it",
+                    "55000",
+                    detail=f"A merge copies it, at most {MERGED_BYTES_MAX >> 20} MB with old row versions.",
+                )
+            yield pairs
+
+
+def _concerned(row: ShardRow) -> tuple[ShardId, ShardId]:
+    """The two shards of a split or merge that is not settled."""
+    return row.id, row.heir if row.merging else row.parent

@@ -1,0 +1,47 @@
+"""Measures how busy this process is and how many requests its shards get, for the node's reports."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shardforge.cluster.usage import ProcessUse, ShardUse
+from shardforge.ids import NodeId, ShardId
+from shardforge.ports import Clock
+from shardforge.shard.leader.load import Load
+
+WINDOW_NS = 900_000_000
+
+
+class Meter:
+    """The figures of the last window of time. A window ends with the first report after its length."""
+
+    def __init__(self, node: NodeId, clock: Clock) -> None:
+        self.process = ProcessUse()
+        self.shards: dict[ShardId, ShardUse] = {}
+        """The shards whose present tenure lasted through the window."""
+        self._node = node
+        self._clock = clock
+        self._since, self._busy = clock.monotonic_ns(), clock.busy_ns()
+        self._loads: Mapping[ShardId, Load] = {}
+
+    def read(self, loads: Mapping[ShardId, Load]) -> None:
+        """Bring the figures up to date with the loads of the shards that are led here."""
+        lasting = {shard: load for shard, load in loads.items() if self._loads.get(shard) is load}
+        passed = self._clock.monotonic_ns() - self._since
+        if passed < WINDOW_NS:
+            self.shards = {shard: use for shard, use in self.shards.items() if shard in lasting}
+            return
+        busy = self._clock.busy_ns()
+        ran, waited = (max(0, now - before) / passed for now, before in zip(busy, self._busy, strict=True))
+        self.process = ProcessUse(ran, min(1.0, ran + waited))
+        self.shards = {shard: self._use(load, passed / 1e9) for shard, load in lasting.items()}
+        self._since, self._busy, self._loads = self._since + passed, busy, loads
+        for load in loads.values():
+            load.restart()
+
+    def _use(self, load: Load, seconds: float) -> ShardUse:
+        remote = sum(load.callers.values())
+        total = max(load.requests, remote)  # requests are counted by a sample, and not all calls have a key
+        senders = {**load.callers, self._node: total - remote}
+        most = next((node for node, count in senders.items() if 2 * count > total), None)
+        return ShardUse(total / seconds, (total - remote) / max(1, total), most)

@@ -1,0 +1,187 @@
+"""Stale reads: a node that holds every shard answers sessions by itself, at closed timestamps.
+
+It asks the shards' leaders again and again what is closed, and so knows for certain how old its answers are. Two kinds
+of sessions share one store and one catalog. *Follower reads* are for those that ask for old data. While the node
+reaches no majority it *stands by*, and admits all others too. Both end when it does not hold every shard any more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Final
+
+from shardforge.config import Config
+from shardforge.errors import DatabaseError, TransactionError
+from shardforge.ports import Clock
+from shardforge.shard.services import ShardServices
+from shardforge.sql.catalog.following import FollowerCatalog, defaults_of
+from shardforge.sql.session.instance import Instance, PlanCache
+from shardforge.sql.session.process_ids import ProcessIds
+from shardforge.sql.virtual import virtual_tables
+from shardforge.telemetry import Telemetry
+from shardforge.txn.past.closed import ClosedTimestamps, closed_now
+from shardforge.txn.past.store import PastStore, holds_all
+
+INTERVAL_SECONDS: Final = 0.1
+"""How often the leaders are asked while somebody reads."""
+IDLE_SECONDS: Final = 0.5
+"""How often they are asked while nobody does: it is too late for that once the majority is lost."""
+
+log = logging.getLogger("shardforge.node")
+
+
+class StaleReads:
+    """One node's reads at closed timestamps."""
+
+    def __init__(
+        self,
+        config: Config,
+        services: ShardServices,
+        clock: Clock,
+        telemetry: Telemetry,
+        randomness: random.Random,
+        set_log_level: Callable[[str], None],
+        started_us: int,
+        end_sessions: Callable[[Instance, TransactionError], Awaitable[None]],
+    ) -> None:
+        """`end_sessions` ends those of an instance."""
+        self.instance: Instance | None = None
+        """The instance of follower reads; None before their first session."""
+        self.standby: Instance | None = None
+        """The instance for all other new sessions, while this node stands by."""
+        self.closed = ClosedTimestamps()
+        self._config = config
+        self._services = services
+        self._host = services.host
+        self._clock = clock
+        self._telemetry = telemetry
+        self._random = randomness
+        self._set_log_level = set_log_level
+        self._started_us = started_us
+        self._end_sessions = end_sessions
+        self._store: PastStore | None = None
+        self._catalog: FollowerCatalog | None = None
+        self._wanted = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Begin to ask."""
+        self._task = asyncio.create_task(self._run(), name="closed timestamps")
+
+    async def stop(self) -> None:
+        """Ask no more, and end the sessions."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+        await self._leave("this node stops")
+
+    async def _run(self) -> None:
+        while True:
+            self._wanted.clear()
+            if not self._whole():
+                await self._leave("this node does not hold all shards any more")
+            elif self.instance is not None or not self._host.meta.alone:  # an only voter never stands by
+                await self._ask()
+            await self._clock.sleep(INTERVAL_SECONDS)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(IDLE_SECONDS - INTERVAL_SECONDS):
+                    await self._wanted.wait()
+
+    def _whole(self) -> bool:
+        return self._host.find_meta() is not None and holds_all(self._host)
+
+    async def _ask(self) -> None:
+        asked_us = self._clock.monotonic_ns() // 1000
+        try:
+            closed = await closed_now(self._services)
+        except DatabaseError as error:
+            log.debug("no timestamp is closed now: %s", error)
+        else:
+            self.closed.offer(closed, asked_us)
+
+    async def _leave(self, why: str) -> None:
+        store, instances = self._store, (self.instance, self.standby)
+        self._store = self._catalog = self.instance = self.standby = None
+        for instance in instances:
+            await self._end(instance, why)
+        if store is not None:
+            await store.end()
+
+    async def _end(self, instance: Instance | None, why: str) -> None:
+        if instance is not None:
+            log.info("stale reads end, because %s", why)
+            reason = TransactionError(f"terminating connection because {why}", "57P01", hint="Connect again.")
+            await self._end_sessions(instance, reason)
+
+    def figures(self) -> dict[str, int | float]:
+        """Metrics for monitoring; none before there was a session."""
+        instance, store = self.instance, self._store
+        if instance is None or store is None:
+            return {}
+        return {"follower_sessions": len(instance.sessions), "follower_staleness_seconds": store.age_us / 1e6}
+
+    # ---- follower reads --------------------------------------------------------------------------
+
+    @property
+    def follows(self) -> bool:
+        """Whether new sessions may get follower reads. At the controller, as on a single node, all read strongly."""
+        return not self._host.meta_leads
+
+    def defaults(self, user: str, database: str) -> Mapping[str, str]:
+        """The settings of a role's sessions in a database, as of a while ago; empty until a timestamp is closed."""
+        store = self._opened()
+        return defaults_of(store, user, database) if store is not None and store.ready(None) else {}
+
+    async def ready(self, level: str) -> Instance | None:
+        """The instance for a session of that level, "bounded" or "eventual"; None where there is none."""
+        store = self._opened()
+        age_us_max = None if level == "eventual" else self._config.replication.max_staleness_ms * 1000
+        if store is None or not await store.wait_ready(age_us_max) or self._store is not store:
+            return None
+        if self.instance is None and store.ready(None):
+            self.instance = self._made(store, standby=False)
+        return self.instance
+
+    # ---- without a majority ----------------------------------------------------------------------
+
+    def stand_by(self) -> None:
+        """Admit every client to stale reads, if this node has something to read."""
+        store = self._opened()
+        if self.standby is None and store is not None and store.ready(None):
+            log.info("no majority is reached: this node reads the past only")
+            self.standby = self._made(store, standby=True)
+
+    async def end_standby(self) -> None:
+        """End those sessions: their clients can do better now."""
+        instance, self.standby = self.standby, None
+        await self._end(instance, "this node reaches a majority of the cluster again")
+
+    # ---- what both share -------------------------------------------------------------------------
+
+    def _opened(self) -> PastStore | None:
+        if self._store is None and self._whole():
+            self._store = PastStore(self._host, self.closed, self._clock)
+            self._store.wanted = self._wanted.set
+        return self._store
+
+    def _made(self, store: PastStore, *, standby: bool) -> Instance:
+        if self._catalog is None:
+            self._catalog = FollowerCatalog(store, virtual_tables())
+        return Instance(
+            config=self._config,
+            store=store,
+            catalog=self._catalog,
+            clock=self._clock,
+            telemetry=self._telemetry,
+            random=self._random,
+            plans=PlanCache(self._config.sql.statement_cache_size),
+            set_log_level=self._set_log_level,
+            started_us=self._started_us,
+            follower=store,
+            standby=standby,
+            process_ids=ProcessIds(self._host.node, 0),
+        )

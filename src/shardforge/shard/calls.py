@@ -1,0 +1,109 @@
+"""Calls to a node by what it does: the one that serves, the leader of a shard, or any node by its id.
+
+Whoever calls need not care whether that is this node: then the handler runs here, without the network.
+
+    SPLIT = Method("shard.split", tuple[int, bytes], ShardId, seconds=60.0)
+
+    calls.answer(SPLIT, handler)             every node answers by itself; `handler` gets the tuple, and returns the id
+    calls.serve(SPLIT, handler)              the leading node answers; others pass the call on to it
+    await calls.to(node, SPLIT, (3, b""))
+    await calls.to_serving(SPLIT, (3, b""))
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, NamedTuple, TypeVar, cast
+
+import msgspec
+
+from shardforge.errors import ConsensusError, NetworkError
+from shardforge.ids import NodeId
+from shardforge.ports import CALL_SECONDS, Network
+
+A = TypeVar("A")
+R = TypeVar("R")
+
+NOTHING = type(None)
+
+
+class Method(NamedTuple, Generic[A, R]):
+    """A call that a node answers. Bytes travel as they are, everything else as MessagePack."""
+
+    name: str
+    takes: type[A]
+    gives: type[R]
+    seconds: float = CALL_SECONDS
+    """How long a caller waits for the answer."""
+
+
+class Calls:
+    """The calls that one node makes and answers."""
+
+    def __init__(self, node: NodeId, network: Network, leading_node: Callable[[], NodeId | None]) -> None:
+        """`leading_node`: who serves, as far as this node knows."""
+        self._node = node
+        self._network = network
+        self._leading_node = leading_node
+        self._handlers: dict[str, Callable[[Any], Awaitable[Any]]] = {}
+
+    def answer(self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
+        """Let `handler` answer a method on every node."""
+        self._take(method, handler, handler)
+
+    def serve(self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
+        """Let `handler` answer a method on the leading node."""
+        self._take(method, handler, lambda argument: self.to_serving(method, argument))
+
+    def _take(
+        self, method: Method[A, R], here: Callable[[A], Awaitable[R]], asked: Callable[[A], Awaitable[R]]
+    ) -> None:
+        async def answer(_sender: NodeId, body: bytes) -> bytes:
+            return packed(await asked(unpacked(body, method.takes)))
+
+        self._handlers[method.name] = here
+        self._network.serve(method.name, answer)
+
+    async def to(self, node: NodeId, method: Method[A, R], argument: A) -> R:
+        """Call a node and return its answer. Raises DatabaseError."""
+        if node == self._node:
+            return cast("R", await self._handlers[method.name](argument))
+        answer = await self._network.call(node, method.name, packed(argument), method.seconds)
+        return unpacked(answer, method.gives)
+
+    async def to_serving(self, method: Method[A, R], argument: A) -> R:
+        """Call the leading node. Raises DatabaseError; ConsensusError 57P03 when there is none."""
+        serving = self._leading_node()
+        if serving is None:
+            raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
+        return await self.to(serving, method, argument)
+
+
+_encoder = msgspec.msgpack.Encoder()
+
+
+def pack(value: object) -> bytes:
+    """A message as a call's body or answer."""
+    return _encoder.encode(value)
+
+
+def unpack(data: bytes, kind: type[A]) -> A:
+    """A body or answer as a message. Raises NetworkError 08P01."""
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except msgspec.MsgspecError as error:
+        raise NetworkError(f"a message between nodes cannot be read: {error}") from error
+
+
+def packed(value: object) -> bytes:
+    """An argument or a result as bytes."""
+    if isinstance(value, bytes):
+        return value
+    return b"" if value is None else pack(value)
+
+
+def unpacked(data: bytes, kind: type[A]) -> A:
+    """An argument or a result from its bytes. Raises NetworkError 08P01."""
+    if kind is NOTHING:
+        return cast("A", None)
+    return cast("A", data) if kind is bytes else unpack(data, kind)

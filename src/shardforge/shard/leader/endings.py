@@ -1,0 +1,152 @@
+"""The end of a transaction in a shard: its intents become versions or go, and its locks are free.
+
+A committed mark shows its values to readers at once. Nobody waits for the entries that resolve it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import each, run_preemptible, yield_now
+from shardforge.shard.command import Forget, KeyValue, Link, Outcome
+from shardforge.shard.leader.garbage import note_superseded
+from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_locks
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import DONE, Answer, Finish, ForgetRecords, ListMarked, Marked
+from shardforge.shard.leader.resolution import Resolution
+from shardforge.shard.weights import size_of
+
+STEP: Final = 1_000
+"""One step of a large transaction's work looks at so many keys: a few milliseconds."""
+
+
+def announce(leader: Leader, holder: Holder | None, commit: PendingCommit) -> None:
+    """Tell the listeners and the garbage collector of a small commit."""
+    leader.oracle.hear(commit.timestamp)
+    for listener in leader.listeners:
+        listener.note(commit.keys, commit.timestamp)
+    if holder is not None:
+        note_superseded(leader.garbage, holder.writes, holder.locks, commit.timestamp)
+
+
+def finish(leader: Leader, call: Finish) -> Answer | Coroutine[Any, Any, Answer]:
+    """See `Finish`."""
+    if call.abandoned:
+        leader.late[call.txn] = True
+    if not call.ahead and leader.stands(call.txn, call.roll) and finish_now(leader, call.txn, call.timestamp):
+        return DONE
+    return _finish(leader, call)
+
+
+async def _finish(leader: Leader, call: Finish) -> Answer:
+    stood = leader.stands(call.txn, call.roll)
+    await asyncio.wait({leader.tasks.spawn(finish_slowly(leader, call.txn, call.timestamp, ahead=call.ahead))})
+    leader.check()
+    if not stood:
+        raise lost_locks()
+    return DONE
+
+
+def finish_now(leader: Leader, txn: TxnId, timestamp: Timestamp) -> bool:
+    """End a small transaction; 0 aborts it. False: it takes `finish_slowly`."""
+    holder, commit = leader.holders.get(txn), leader.pending.commits.get(txn)
+    if holder is not None and (holder.busy or holder.streamed is not None or len(holder.locks) > LOCKS_A_TURN):
+        return False
+    if commit is not None and not commit.ending:
+        if commit.files or len(commit.keys) > STEP:
+            return False
+        commit.ending = True
+        if timestamp:
+            commit.timestamp = timestamp
+            announce(leader, holder, commit)
+        _resolve(leader, commit, timestamp, 0 if holder is None else size_of(holder.writes))
+    leader.dismiss(txn)
+    if holder is not None:
+        leader.release(holder)
+    return True
+
+
+def _resolve(leader: Leader, commit: PendingCommit, timestamp: Timestamp, size: int) -> None:
+    if not commit.anchor:
+        leader.pending.remove(commit)
+        return
+    commit.committed = timestamp > 0
+    # Writers of the same keys order theirs behind it. Readers wait until aborted intents are gone.
+    Resolution(leader, commit.txn, timestamp, commit.intents, size).begin(deferred=commit.committed)
+    commit.settle()
+
+
+async def finish_slowly(leader: Leader, txn: TxnId, timestamp: Timestamp, *, ahead: bool) -> None:
+    """End any transaction, letting others run. `ahead`: the oracle may not have come to the timestamp."""
+    await leader.idle(txn)
+    holder, commit = leader.dismiss(txn) or Holder(txn), leader.pending.commits.get(txn)
+    streamed = holder.streamed
+    if commit is None:
+        if streamed is not None:
+            leader.late[txn] = True
+            keys: list[bytes] = await run_preemptible(Pile, each(streamed))
+            Resolution(leader, txn, Timestamp(0), keys, holder.streamed_bytes).begin(deferred=False)
+    elif not commit.ending:
+        commit.ending = True
+        try:
+            await _end_mark(leader, commit, timestamp, ahead)
+        except DatabaseError:
+            leader.leaders.renew(leader)  # the next tenure finds the intents
+            raise
+        _resolve(leader, commit, timestamp, holder.streamed_bytes or size_of(holder.writes))
+    written = iter(holder.writes) if streamed is None else map(_as_write, streamed.items())
+    while timestamp and (portion := list(islice(written, STEP))):
+        note_superseded(leader.garbage, portion, holder.locks, timestamp)
+        await yield_now()
+    releasing = leader.release(holder)
+    if releasing is not None:
+        await releasing
+
+
+def _as_write(item: tuple[bytes, bool]) -> KeyValue:
+    return item[0], b"" if item[1] else None
+
+
+async def _end_mark(leader: Leader, commit: PendingCommit, timestamp: Timestamp, ahead: bool) -> None:
+    """Link or drop the files of a large commit, and tell the listeners. Its intents are left."""
+    for first in commit.files:  # one entry each: others' commits pass between them
+        await leader.log(Link(commit.txn, timestamp, (first,)))
+    keys = commit.keys
+    if timestamp:
+        if ahead and timestamp > leader.oracle.last:
+            await leader.oracle.reach(timestamp)
+        leader.oracle.hear(timestamp)
+        commit.timestamp = timestamp
+        for start in range(0, len(keys) if leader.listeners else 0, STEP):
+            for listener in leader.listeners:
+                listener.note(keys[start : start + STEP], timestamp)
+            await yield_now()
+    for start in range(len(commit.intents), len(keys), STEP):  # these came in the files
+        leader.pending.release(commit, keys[start : start + STEP])
+        await yield_now()
+    commit.keys, commit.files = commit.intents, ()
+
+
+def list_marked(leader: Leader, _call: ListMarked) -> Answer:
+    """See `ListMarked`."""
+    return Marked(list(leader.pending.commits))
+
+
+def forget_records(leader: Leader, call: ForgetRecords) -> Answer:
+    """See `ForgetRecords`."""
+    done = partial(_forgotten, leader)
+    for txn, anchor in call.records:
+        leader.defer(Forget(txn, anchor), done)
+    return DONE
+
+
+def _forgotten(leader: Leader, outcome: Outcome) -> None:
+    if outcome is not Outcome.APPLIED:
+        leader.has_strays = True

@@ -1,0 +1,353 @@
+"""The memory of one tenure, and the steps that its calls are made of. The next tenure begins with nothing.
+
+Invariant: the lock table has every lock that a living process believes to hold in the shard, unless that process has
+missed a roll call since the lock was granted. So one comparison checks all of a transaction's locks (rule R4).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from shardforge.errors import DatabaseError, TransactionError, disk_full
+from shardforge.ids import Timestamp, TxnId, start_of
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.application import nothing_prepared
+from shardforge.shard.command import Command, Commit, CommitRecord, KeyValue, Outcome, Prepare
+from shardforge.shard.leader import fragments
+from shardforge.shard.leader.garbage import Superseded
+from shardforge.shard.leader.load import Load
+from shardforge.shard.leader.locks import LockStrength, LockTable
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import Answer, Call, Describe, Location, MovedError
+from shardforge.shard.leader.pauses import loads_paused
+from shardforge.shard.lease import Lease
+from shardforge.shard.proposals import Done
+from shardforge.shard.reader import LargeRowError, ShardReader
+from shardforge.shard.replica import Replica
+from shardforge.shard.waiting import Signal, Tasks, settle
+from shardforge.shard.weights import largest_value
+from shardforge.storage.damage import DamageError
+from shardforge.storage.newest_cache import Entry
+
+if TYPE_CHECKING:
+    from shardforge.shard.leader.service import Leaders
+
+LOCKS_A_TURN: Final = 2048
+"""Locks taken, or released, before others run."""
+OCCUPYING: Final = 10_000
+"""A transaction with more locks or intents would make the next tenure begin slowly."""
+REPLACED_SECONDS: Final = 10.0
+"""How long a reader of damaged files waits until these are rebuilt, or another node leads the shard."""
+DECISION_SECONDS: Final = 1.0
+"""Whoever waits longer for an intent looks whether the shard of its record has a leader."""
+SAMPLED: Final = 8
+"""One key in so many counts for the shard's load."""
+
+
+class CommitListener(Protocol):
+    """Somebody who follows the commits of a shard."""
+
+    def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
+        """The keys are committed at the timestamp. Their marks are still there."""
+        ...
+
+
+class Holder:
+    """What a leader has of one transaction, besides its mark."""
+
+    def __init__(self, txn: TxnId) -> None:
+        self.txn = txn
+        self.step = 0
+        """The last of its numbered calls."""
+        self.locks: KeyTable[int] = KeyTable()
+        """The rows that it holds or waits for, each with the version that a write would replace."""
+        self.writes: Sequence[KeyValue] = ()
+        self.streamed: KeyTable[bool] | None = None
+        """The keys of its early intents, and whether each leaves a row."""
+        self.streamed_bytes = 0
+        self.loaded: KeyTable[None] | None = None
+        """The keys of its rows that come in files."""
+        self.linked: tuple[bytes, ...] = ()
+        """The first keys of the files whose `Ingest` it has ordered."""
+        self.busy = 0
+        """Its commands under way. It does not end before their outcome is known."""
+        self.refusal: DatabaseError | None = None
+        """The answer to its COMMIT, and so to every copy of that call."""
+        self.looks = 0
+        """Its age, in looks for lost processes."""
+
+
+class Leader(ShardReader):
+    """One tenure."""
+
+    def __init__(self, leaders: Leaders, replica: Replica) -> None:
+        super().__init__(replica)
+        self.leaders = leaders
+        self.oracle = leaders.oracle
+        self.term = replica.led_term
+        self.tenure = Timestamp(0)
+        """The timestamp that it drew at its beginning. Nobody knows of it before."""
+        self.roll = Timestamp(0)
+        """The timestamp of the last roll call that counted."""
+        self.open = False
+        """Whether it deals with locks and commits: from the end of its first roll call to its own end (rule R6)."""
+        self.over = False
+        self.lease = Lease(leaders.host, replica, leaders.clock)
+        self.locks = LockTable()
+        self.holders: dict[TxnId, Holder] = {}
+        self.streams: dict[TxnId, Holder] = {}
+        """The holders of large transactions and loads."""
+        self.late: dict[TxnId, bool] = {}
+        """Transactions of which a call may still arrive, and whether each is over (rule R5)."""
+        self.contended = False
+        """Whether somebody has met a lock since the last look for lost processes."""
+        self.has_strays = True
+        """Whether the shard may have records that no process will remove."""
+        self.pausing_loads = 0
+        self.listeners: list[CommitListener] = list(leaders.listeners)
+        self.load = Load(replica.id)
+        self.garbage: deque[Superseded] = deque()
+        self.tasks = Tasks()
+        self.changed = Signal()
+        """Sent when it opens or ends, when its files are repaired, and when a holder's command has ended."""
+        self._leased = 0
+        """The lease was held at some moment after this timestamp was drawn."""
+        self._keys_asked = 0
+        self._fragmented = 0
+
+    @property
+    def location(self) -> Location:
+        """What other processes know of it."""
+        return Location(self.descriptor, self.leaders.host.node, self.tenure)
+
+    def answer(self, call: Call) -> Answer | Coroutine[Any, Any, Answer]:
+        """Carry out a call, at once if that needs no waiting."""
+        return self.leaders.answer(self, call)
+
+    def check(self) -> None:
+        """Raise MovedError if the tenure is over. Whoever has waited asks this."""
+        if self.over:
+            raise MovedError
+
+    def end(self) -> None:
+        """The tenure is over. Commands that are in the log go on there, and whoever waits asks the next leader."""
+        self.over, self.open = True, False
+        self.replica.prepared = nothing_prepared
+        self.tasks.cancel()
+        self.pending.clear()
+        self.leaders.waits.lose(self.locks, MovedError())
+        self.changed.send()
+
+    def count(self, key: bytes) -> None:
+        """A key is asked for."""
+        self._keys_asked += 1
+        if not self._keys_asked % SAMPLED:
+            self.load.asked(key, SAMPLED)
+
+    # ---- reads -----------------------------------------------------------------------------------
+
+    def reads_at(self, timestamp: int) -> bool:
+        """Whether the engine and the marks have every commit up to a timestamp that was drawn."""
+        if timestamp > self._leased:
+            if not self.lease.held():
+                return False
+            self._leased = self.oracle.last
+        return timestamp >= self.replica.collected
+
+    def newest_now(self, key: bytes) -> Entry | None:
+        """The newest committed version, if that is known without waiting (rule R2)."""
+        if key in self.pending.by_key or not self.lease.held():
+            return None
+        self.count(key)
+        try:
+            return self.newest(key)
+        except (DamageError, LargeRowError):  # a call can wait for the repair, or read in slices
+            return None
+
+    def closed_below(self, timestamp: Timestamp) -> Timestamp:
+        """The newest timestamp, up to one that was drawn, whose commits are all in the engine. It takes the lease."""
+        self.oracle.hear(timestamp)
+        for commit in self.pending.commits.values():
+            timestamp = min(timestamp, Timestamp(commit.timestamp - 1) if commit.timestamp else commit.floor)
+        return timestamp
+
+    async def wait_for(self, commit: PendingCommit) -> None:
+        """Return when a mark is worth another look. Raises MovedError; 57P03 when nobody can decide its commit."""
+        settled = Signal()
+        commit.when_settled(settled.send)
+        access = self.leaders.access
+        stopped = commit.anchor and access.failure(access.router.shard_of(commit.anchor)) is not None
+        if not await settled.wait(0.0 if stopped else DECISION_SECONDS) and commit.anchor and not commit.ending:
+            await access.ask_at(commit.anchor, Describe())
+        self.check()
+
+    async def replaced(self, damage: DamageError) -> None:
+        """Return when damaged files are repaired, or the tenure is over. Raises the damage when neither happens."""
+        end = self.leaders.access.now() + REPLACED_SECONDS
+        while not self.over and self.engine.damage is not None:
+            if self.replica.only_copy or not await self.changed.wait(end - self.leaders.access.now()):
+                raise damage
+
+    # ---- holders and their locks -----------------------------------------------------------------
+
+    def holder(self, txn: TxnId) -> Holder:
+        """A transaction's holder, which is made at its first call. Raises 40001 if the transaction is over here."""
+        if self.late and self.late.get(txn):
+            raise lost_locks()
+        found = self.holders.get(txn)
+        if found is None:
+            found = self.holders[txn] = Holder(txn)
+        return found
+
+    def check_holder(self, holder: Holder) -> None:
+        """After a wait: raise MovedError, or 40001 if the transaction was ended meanwhile."""
+        self.check()
+        if self.holders.get(holder.txn) is not holder:
+            raise lost_locks()
+
+    def stands(self, txn: TxnId, roll: int) -> bool:
+        """Whether the transaction's process lives, and has answered every roll call since that one (rules R4, R8)."""
+        start = start_of(txn)
+        missed: dict[int, Timestamp] = self.replica.ledger.missed
+        return start in self.oracle.members and roll >= missed.get(start, 0)
+
+    def take(self, holder: Holder, key: bytes, strength: LockStrength, version: int) -> bool:
+        """Lock a row if nobody is in the way."""
+        if not self.locks.acquire(key, holder.txn, strength):
+            self.contended = True
+            return False
+        holder.locks[key] = version
+        return True
+
+    def give_back(self, holder: Holder, key: bytes, kept: LockStrength | None) -> None:
+        """Weaken a lock, or release it."""
+        if kept is None:
+            holder.locks.pop(key)
+            self.locks.release(key, holder.txn)
+        else:
+            self.locks.downgrade(key, holder.txn, kept)
+
+    def end_wait(self, txn: TxnId) -> None:
+        """Fail the call with which a transaction waits for a row here, if there is one."""
+        if self.locks.waiting:
+            for wait in list(self.leaders.waits.of(txn)):
+                if wait.table is self.locks:
+                    wait.fail(lost_locks())
+
+    def dismiss(self, txn: TxnId) -> Holder | None:
+        """Take a transaction's holder away, so that its waiting calls fail. Its locks are for `release`."""
+        if self.late and txn in self.late:
+            self.late[txn] = True
+        self.end_wait(txn)
+        if self.streams:
+            self.streams.pop(txn, None)
+        return self.holders.pop(txn, None)
+
+    def release(self, holder: Holder) -> asyncio.Task[None] | None:
+        """Release the locks of a dismissed holder. Where they are many, the task that is returned does that."""
+        if len(holder.locks) > LOCKS_A_TURN:
+            self.late[holder.txn] = True  # or the task might release what the transaction locks again
+            return self.tasks.spawn(self._release_many(holder))
+        for key in holder.locks:
+            self.locks.release(key, holder.txn)
+        return None
+
+    async def _release_many(self, holder: Holder) -> None:
+        left = iter(holder.locks)
+        while portion := list(islice(left, LOCKS_A_TURN)):
+            for key in portion:
+                self.locks.release(key, holder.txn)
+            await yield_now()
+
+    async def idle(self, txn: TxnId) -> None:
+        """Return when no command of a transaction is under way. Raises MovedError."""
+        while not self.over and txn in self.holders and self.holders[txn].busy:
+            await self.changed.wait()
+        self.check()
+
+    # ---- the log ---------------------------------------------------------------------------------
+
+    def prepared(self, txn: TxnId) -> Mapping[bytes, bytes | None] | None:
+        """See `Prepared`."""
+        commit = self.pending.commits.get(txn)
+        return None if commit is None else commit.values
+
+    def propose(self, command: Command, done: Done, stored: Callable[[], None] | None = None) -> None:
+        """Order a command; see `Replica.propose`. A tenure that is over orders nothing."""
+        if self.over:
+            done(Outcome.REFUSED)
+        elif (
+            isinstance(command, (Commit, Prepare, CommitRecord))
+            and largest_value(command.writes) > 2 * fragments.FRAGMENT_BYTES
+        ):
+            self._fragmented += 1
+            fragments.Fragments(self, command, self._fragmented, done, stored).begin()
+        else:
+            self.replica.propose(command, done, stored)
+
+    def defer(self, command: Command, done: Done) -> None:
+        """Order a command with the next one, or in a moment."""
+        if self.over:
+            done(Outcome.REFUSED)
+        else:
+            self.replica.defer(command, done)
+
+    def ordered(self, command: Command) -> asyncio.Future[Outcome]:
+        """Order a command; what becomes of it."""
+        outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        self.propose(command, partial(settle, outcome))
+        return outcome
+
+    def failure(self, outcome: Outcome) -> DatabaseError:
+        """The error of a command that was not applied. Unless room was missing, a new tenure finds out what is so."""
+        if outcome is Outcome.NO_ROOM:
+            return disk_full(self.oracle.full or f"the disk of node {self.leaders.host.node} is full")
+        self.leaders.renew(self)
+        return MovedError()
+
+    async def log(self, command: Command, holder: Holder | None = None) -> None:
+        """Return when a command is applied; its holder is busy until then. Raises: see `failure`."""
+        if holder is not None:
+            holder.busy += 1
+        try:
+            outcome = await self.ordered(command)
+        except asyncio.CancelledError:
+            self.leaders.renew(self)  # nobody would note what the command has done
+            raise
+        finally:
+            if holder is not None:
+                holder.busy -= 1
+                self.changed.send()
+        if outcome is not Outcome.APPLIED:
+            raise self.failure(outcome)
+        self.check()
+
+    # ---- large work ------------------------------------------------------------------------------
+
+    @property
+    def occupied(self) -> bool:
+        """Whether a large transaction or a load is under way: the shard had better not be cut or handed over now."""
+        if self.streams or any(len(holder.locks) > OCCUPYING for holder in self.holders.values()):
+            return True
+        return any(len(commit.keys) > OCCUPYING or bool(commit.files) for commit in self.pending.commits.values())
+
+    def loads_paused(self, seconds: float) -> AbstractAsyncContextManager[None]:
+        """See `pauses.loads_paused`."""
+        return loads_paused(self, seconds)
+
+
+def lost_locks() -> TransactionError:
+    """The error of a transaction whose process a leader has not heard from in time."""
+    return TransactionError(
+        "could not serialize access: the transaction has lost its row locks",
+        "40001",
+        detail="Its node did not answer the leader of a shard in time.",
+        hint="The transaction might succeed if retried.",
+    )

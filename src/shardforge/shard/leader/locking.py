@@ -1,0 +1,110 @@
+"""The calls that lock rows and give them back. A lock is answered with the row's newest committed version."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from contextlib import suppress
+from typing import Any
+
+from shardforge.ids import INFINITY, TxnId
+from shardforge.shard.leader.leader import Holder, Leader, lost_locks
+from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.leader.messages import DONE, Answer, Granted, LockFree, LockRow, Patience, Unlock
+from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
+from shardforge.shard.reader import LargeRowError
+from shardforge.storage.newest_cache import ABSENT, Entry
+
+
+def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
+    """The holder for a numbered call. A copy that a later call has overtaken is refused; nobody waits for it."""
+    holder = leader.holder(txn)
+    if step < holder.step:
+        raise lost_locks()
+    holder.step = step
+    leader.end_wait(txn)
+    return holder
+
+
+def lock_free(leader: Leader, call: LockFree) -> Answer:
+    """See `LockFree`."""
+    holder = _at_step(leader, call.txn, call.step)
+    leader.fetch(call.keys)
+    rows: list[tuple[bool, Entry] | None] = []
+    size = 0
+    for key in call.keys:
+        newest = leader.newest_now(key) if size < ANSWER_BYTES else None
+        if newest is None:
+            rows.append(None)
+        elif leader.take(holder, key, call.strength, newest[0]):
+            rows.append((True, newest))
+            size += len(newest[1] or b"")
+        else:
+            rows.append((False, ABSENT))
+    return Granted(leader.roll, rows)
+
+
+def lock_row(leader: Leader, call: LockRow) -> Answer | Coroutine[Any, Any, Answer]:
+    """See `LockRow`. Raises 40P01, and 55P03 at the timeout."""
+    holder = _at_step(leader, call.txn, call.step)
+    newest = leader.newest_now(call.key)
+    if newest is not None:
+        if call.wait is Patience.FOR_ROW and newest[1] is None:
+            return Granted(leader.roll, [(False, newest)])
+        if leader.take(holder, call.key, call.strength, newest[0]):
+            return Granted(leader.roll, [(True, newest)])
+    return _lock_in_turn(leader, holder, call)
+
+
+async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Answer:
+    key, strength = call.key, call.strength
+    _check_step(leader, holder, call)
+    if not leader.take(holder, key, strength, 0):
+        found = await _instead_of_waiting(leader, call)
+        if found is not None:
+            return Granted(leader.roll, [(False, found)])
+        _check_step(leader, holder, call)
+        if not leader.take(holder, key, strength, 0):
+            holder.locks[key] = holder.locks.get(key) or 0  # a grant may come in the moment in which the holder ends
+            waits = leader.leaders.waits
+            await waits.wait(leader.locks, key, call.txn, strength, call.timeout_ms, began_us=call.began_us)
+    newest = await version_of(leader, key, INFINITY)
+    while not leader.over and not leader.lease.held():
+        await leader.leaders.host.heard()
+    _check_step(leader, holder, call)
+    holder.locks[key] = newest[0]
+    return Granted(leader.roll, [(True, newest)])
+
+
+def _check_step(leader: Leader, holder: Holder, call: LockRow) -> None:
+    leader.check_holder(holder)
+    if holder.step != call.step:
+        raise lost_locks()
+
+
+async def _instead_of_waiting(leader: Leader, call: LockRow) -> Entry | None:
+    """The answer for a row that others hold, if the call does not wait for such a row."""
+    if call.wait is Patience.NEVER:
+        return ABSENT
+    if call.wait is Patience.FOR_ROW:
+        # A row that is there is waited for at once: requests keep their order while its holder commits.
+        with suppress(LargeRowError):
+            if leader.newest(call.key)[1] is None:
+                newest = await version_of(leader, call.key, INFINITY)
+                return newest if newest[1] is None else None
+    elif (
+        call.wait is Patience.UNLESS_STAYING
+        and LockStrength.UPDATE not in dict(leader.locks.holders(call.key)).values()
+    ):
+        newest = await version_of(leader, call.key, INFINITY)
+        return None if newest[1] is None else newest
+    return None
+
+
+def unlock(leader: Leader, call: Unlock) -> Answer:
+    """See `Unlock`."""
+    if call.txn not in leader.holders:
+        return DONE
+    holder = _at_step(leader, call.txn, call.step)
+    for key, kept in call.rows:
+        leader.give_back(holder, key, kept)
+    return DONE

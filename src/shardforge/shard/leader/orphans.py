@@ -1,0 +1,156 @@
+"""What lost processes and lost messages leave in a shard: locks, marks, intents and records.
+
+A leader asks the processes of its older holders whether these still live. Where somebody is kept waiting, that is a
+roll call: a process that does not answer loses its locks. Intents without a holder end as their record says, which
+becomes "aborted" if there is none (rule R5).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable
+from functools import partial
+from itertools import groupby
+from typing import Any, Final
+
+from shardforge.errors import NetworkError
+from shardforge.ids import Timestamp, TxnId, start_of
+from shardforge.scheduler.yielding import run_preemptible
+from shardforge.shard.access import Access
+from shardforge.shard.command import WINDOW_RECORD
+from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
+from shardforge.shard.leader.endings import finish_slowly, forget_records
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import Bounds, ForgetRecords, ListMarked, Settle
+from shardforge.shard.leader.rollcall import LIVING, count_missed
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Sparse
+
+LOOK_SECONDS: Final = 0.25
+OLD_LOOKS: Final = 2
+"""A holder that has lived through so many looks is asked for, if somebody waits in its shard."""
+QUIET_LOOKS: Final = 12
+"""Otherwise it is asked for once in so many looks."""
+STRAYS_SECONDS: Final = 5.0
+LATE_MAX: Final = 100_000
+"""A leader that remembers more transactions for their late calls begins a new tenure, which needs none of them."""
+
+
+class Orphans:
+    """One tenure's watch. Each job runs once at a time, and a later look repeats one that has failed."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._leader = leader
+        self._jobs: dict[tuple[str, int], asyncio.Task[None]] = {}
+
+    def _begin(self, kind: str, number: int, job: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if (kind, number) not in self._jobs:
+            task = self._jobs[kind, number] = self._leader.tasks.spawn(job())
+            task.add_done_callback(lambda _: self._jobs.pop((kind, number)))
+
+    def look(self) -> None:
+        """Begin what is due."""
+        leader = self._leader
+        if not leader.open:
+            return
+        contended, leader.contended = leader.contended or leader.locks.waiting > 0, False
+        old: dict[int, list[TxnId]] = {}
+        urgent: set[int] = set()
+        for txn, holder in leader.holders.items():
+            holder.looks += 1
+            start = start_of(txn)
+            if holder.looks >= OLD_LOOKS and (contended or _is_awaited(leader, txn)):
+                urgent.add(start)
+            elif holder.looks % QUIET_LOOKS and start in leader.oracle.members:
+                continue
+            old.setdefault(start, []).append(txn)
+        for start, txns in old.items():
+            kind = "roll call" if start in urgent else "question"
+            self._begin(kind, start, partial(self._ask, start, txns, urgent=start in urgent))
+        self._settle_intents()
+        if leader.has_strays:
+            self._begin("records", 0, self._forget_strays)
+        if len(leader.late) > LATE_MAX:
+            leader.leaders.renew(leader)
+
+    async def _living(self, start: int, txns: list[TxnId]) -> set[TxnId]:
+        node = self._leader.oracle.members.get(start)
+        living = [] if node is None else await self._leader.leaders.calls.to(node, LIVING, txns)
+        return set(living)
+
+    async def _ask(self, start: int, txns: list[TxnId], *, urgent: bool) -> None:
+        leader = self._leader
+        try:
+            living = await self._living(start, txns)
+        except NetworkError:
+            if not urgent or not any(txn in leader.holders for txn in txns):
+                raise
+            roll = await leader.oracle.next()
+            await count_missed(leader, [start], roll)
+            leader.roll = max(leader.roll, roll)
+            txns, living = [txn for txn in leader.holders if start_of(txn) == start], set()
+        gone = [txn for txn in txns if txn not in living and txn in leader.holders]
+        leader.late.update(dict.fromkeys(gone, True))
+        for txn in gone:
+            await self._drop(txn)
+        self._settle_intents()
+
+    async def _drop(self, txn: TxnId) -> None:
+        leader = self._leader
+        await leader.idle(txn)
+        commit = leader.pending.commits.get(txn)
+        if commit is None or not commit.anchor:
+            await finish_slowly(leader, txn, Timestamp(0), ahead=False)
+        elif (holder := leader.dismiss(txn)) is not None:  # it may have committed: its intents keep writers waiting
+            leader.release(holder)
+
+    def _settle_intents(self) -> None:
+        for txn, commit in self._leader.pending.commits.items():
+            if not commit.ending and txn not in self._leader.holders:
+                self._begin("intents", txn, partial(self._settle, commit))
+
+    async def _settle(self, commit: PendingCommit) -> None:
+        leader = self._leader
+        decided = await leader.leaders.access.ask_at(commit.anchor, Settle(commit.txn, commit.anchor))
+        leader.late[commit.txn] = True
+        leader.leaders.orphans_resolved += 1
+        await finish_slowly(leader, commit.txn, decided.timestamp, ahead=True)
+
+    async def _forget_strays(self) -> None:
+        leader = self._leader
+        await leader.leaders.clock.sleep(STRAYS_SECONDS)
+        leader.has_strays, swept = False, False
+        try:
+            swept = await self.sweep_records()
+        finally:
+            leader.has_strays |= not swept
+
+    async def sweep_records(self) -> bool:
+        """Remove the records of transactions that have ended everywhere; whether only their processes' are left."""
+        leader, span = self._leader, self._leader.descriptor.span
+        found: list[mvcc.Record] = await run_preemptible(
+            list, mvcc.records(Sparse(leader.engine), span.start, span.end)
+        )
+        anchors = {TxnId(record.txn_id): record.anchor for record in found if record.txn_id != WINDOW_RECORD}
+        if not anchors:
+            return True
+        await leader.oracle.refresh()
+        living: set[TxnId] = set()
+        for start, txns in groupby(sorted(anchors), start_of):
+            living |= await self._living(start, list(txns))
+        needed = living | await marked_in(leader.leaders.access, [(KEY_SPACE_START, KEY_SPACE_END)])
+        forget_records(leader, ForgetRecords([record for record in anchors.items() if record[0] not in needed]))
+        return not any(
+            txn in leader.late or start_of(txn) not in leader.oracle.members for txn in needed & anchors.keys()
+        )
+
+
+def _is_awaited(leader: Leader, txn: TxnId) -> bool:
+    commit = leader.pending.commits.get(txn)
+    return commit is not None and commit.is_awaited
+
+
+async def marked_in(access: Access, spans: Iterable[Bounds]) -> set[TxnId]:
+    """The transactions with marks or intents in the spans' shards. Their records have to stay."""
+    return {txn for _, marked in await access.ask_over(spans, ListMarked()) for txn in marked.txns}

@@ -1,0 +1,382 @@
+"""The calls that read. A reader waits for every mark that may end up at or before its timestamp (rule R2).
+
+Whatever is marked after a call has come draws a later timestamp, so one look at the marks is enough.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Any, Final, TypeAlias
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import INFINITY, Timestamp, TxnId
+from shardforge.scheduler.yielding import ROWS, each, preemptible, run_preemptible, yield_now, yield_point
+from shardforge.shard.command import KeyValue, intent_at
+from shardforge.shard.leader.leader import Leader, lost_locks
+from shardforge.shard.leader.messages import (
+    Answer,
+    Bounds,
+    Changed,
+    Close,
+    ClosedAt,
+    Describe,
+    Description,
+    Found,
+    Intents,
+    IntentsIn,
+    IntentsOn,
+    Landmarks,
+    LandmarksIn,
+    Pairs,
+    PairsIn,
+    ReadChanges,
+    ReadKeys,
+    Salvaged,
+    Scanned,
+    ScanPastDamage,
+    ScanSpans,
+    Versions,
+    VersionsIn,
+)
+from shardforge.shard.reader import LargeRowError, overlaid, too_old
+from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Engine, Outline, Pair, Walk
+from shardforge.storage.newest_cache import Entry
+from shardforge.storage.past_damage import Gap, read_past
+from shardforge.storage.version_scan import VersionScan
+
+ANSWER_BYTES: Final = 1 << 20
+"""An answer is sent once it has so many bytes of rows."""
+SIFTED_BYTES_MAX: Final = 4 << 20
+SIFTED_ROWS_MAX: Final = 2_048
+"""So many rows are read for an answer of which a filter leaves little: some ten milliseconds."""
+INTENTS_MAX: Final = 1024
+"""A scan looks at so many intents together."""
+
+Passes: TypeAlias = Callable[[bytes, bytes], bool]
+"""Whether the row with this key and value is to be sent. It never raises."""
+RemoteFilters: TypeAlias = Callable[[bytes], Passes]
+"""Decodes the bytes of a filter. Raises DatabaseError."""
+Values: TypeAlias = dict[bytes, bytes | None]
+
+log = logging.getLogger("shardforge.shard")
+
+
+def _admit(leader: Leader, timestamp: Timestamp) -> None:
+    """Raise unless the shard has all versions from a timestamp on. Whoever has yielded asks again."""
+    leader.check()
+    if timestamp < leader.replica.collected:
+        raise too_old()
+    if timestamp != INFINITY:
+        leader.oracle.hear(timestamp)
+
+
+def _read_index(leader: Leader, timestamp: Timestamp) -> int:
+    _admit(leader, timestamp)
+    return leader.replica.applied if timestamp != INFINITY and leader.closed_below(timestamp) == timestamp else 0
+
+
+# ---- keys ----------------------------------------------------------------------------------------
+
+
+async def version_of(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry:
+    """The committed version of a key at a timestamp, whatever it takes to know it."""
+    leader.check()
+    commit = leader.pending.visible(key, timestamp)
+    while commit is not None and not commit.committed:
+        await leader.wait_for(commit)
+        commit = leader.pending.visible(key, timestamp)
+    if commit is not None:
+        if commit.values is not None:
+            return commit.timestamp, commit.values[key]
+        intent = await run_preemptible(intent_at, leader.engine, key)
+        leader.check()
+        if intent is not None and intent.txn == commit.txn:  # else it is a version by now
+            return commit.timestamp, intent.value
+    with suppress(LargeRowError):
+        return leader.version_now(key, timestamp)
+    return await leader.read_slowly(key, timestamp)
+
+
+def read_keys(leader: Leader, call: ReadKeys) -> Answer | Coroutine[Any, Any, Answer]:
+    """See `ReadKeys`."""
+    _admit(leader, call.timestamp)
+    found: list[Entry] = []
+    if len(call.keys) > ROWS or leader.pending.by_key.has_any(call.keys):
+        return _read_keys_slowly(leader, call)
+    try:
+        for key in call.keys:
+            leader.count(key)
+            found.append(leader.version_now(key, call.timestamp))
+    except LargeRowError:
+        return _read_keys_slowly(leader, call)
+    return Found(found, _read_index(leader, call.timestamp))
+
+
+async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Answer:
+    found: list[Entry] = []
+    size = 0
+    for key in call.keys:
+        leader.count(key)
+        found.append(await version_of(leader, key, call.timestamp))
+        size += len(found[-1][1] or b"")
+        if size > ANSWER_BYTES:
+            break
+        if not len(found) % (4 * ROWS):
+            await yield_now()
+    return Found(found, _read_index(leader, call.timestamp))
+
+
+# ---- spans ---------------------------------------------------------------------------------------
+
+
+def scan_spans(leader: Leader, call: ScanSpans) -> Answer | Coroutine[Any, Any, Answer]:
+    """See `ScanSpans`."""
+    _admit(leader, call.timestamp)
+    return preemptible(_scan_spans(leader, call))
+
+
+async def _scan_spans(leader: Leader, call: ScanSpans) -> Answer:
+    page = _Page(leader, call)
+    parts: list[tuple[list[Pair], bytes]] = []
+    try:
+        for start, end in call.spans:
+            leader.count(start)
+            low, high = start, end
+            overlay: list[KeyValue] = []
+            if not page.quiet and leader.pending.visible_in(start, end, call.timestamp):
+                page.close()
+                low, high, values = await _settled_part(leader, start, end, call.timestamp, call.reverse)
+                overlay = sorted(values.items(), reverse=not call.reverse)
+            rows, reached = page.read(low, high)
+            parts.append((overlaid(rows, overlay, reached, call.reverse) if overlay else rows, reached))
+            if page.is_full:
+                break
+            yield_point()
+    finally:
+        page.close()
+    return Scanned(parts, _read_index(leader, call.timestamp))
+
+
+class _Page:
+    """The rows of one answer, read on one iterator."""
+
+    def __init__(self, leader: Leader, call: ScanSpans) -> None:
+        self.quiet = leader.closed_below(call.timestamp) == call.timestamp
+        """Whether no mark concerns the reader, so that one state of the engine serves all spans."""
+        self._leader = leader
+        self._reverse: bool = call.reverse
+        self._most: int = call.most
+        self._passes = _filter_of(leader, call.remote_filter)
+        self._versions = VersionScan(call.timestamp, call.reverse)
+        self._walk: Walk | None = None
+        self._rows_left: int = call.rows_max
+        self._sifted_left = SIFTED_ROWS_MAX
+        self._bytes_left = ANSWER_BYTES if self._passes is None else SIFTED_BYTES_MAX
+
+    @property
+    def is_full(self) -> bool:
+        return self._rows_left <= 0 or self._sifted_left <= 0 or self._bytes_left <= 0
+
+    def read(self, low: bytes, high: bytes) -> tuple[list[Pair], bytes]:
+        """The first rows of a span, and the bound up to which it was read."""
+        versions, passes = self._versions, self._passes
+        found: list[Pair] = []
+        walk = self._walk
+        if walk is not None and (walk.bound is not None or not (self.quiet or walk.is_current())):
+            self.close()
+        while low < high and len(found) < self._most and not self.is_full:
+            self._leader.check()
+            if self._walk is None:
+                self._walk = self._leader.engine.walk(mvcc.history_span(low, high)[1], thorough=versions.stuck)
+            versions.aim(low, high)
+            rows = versions.read(self._walk, self._leader.gaps, min(self._most - len(found), self._rows_left))
+            low, high = (low, versions.end) if self._reverse else (versions.start, high)
+            self._sifted_left -= len(rows)
+            for _, value in rows:
+                self._bytes_left -= len(value)
+            if passes is not None:
+                rows = [row for row in each(rows) if passes(row[0], row[1])]
+            self._rows_left -= len(rows)
+            found += rows
+            if versions.stuck or versions.is_due:
+                self.close()  # only a walk over the present state can note a gap of deleted rows
+                versions.stuck = versions.stuck and low < high
+                versions.looked = versions.size = 0
+                yield_point()
+        return found, high if self._reverse else low
+
+    def close(self) -> None:
+        if self._walk is not None:
+            self._walk.close()
+            self._walk = None
+
+
+async def scan_past_damage(leader: Leader, call: ScanPastDamage) -> Answer:
+    """See `ScanPastDamage`."""
+    _admit(leader, call.timestamp)
+    high, lost = call.end, None
+    values: Values = {}
+    try:
+        _, high, values = await preemptible(_settled_part(leader, call.start, high, call.timestamp, False))
+    except DamageError:  # what is committed there, and not resolved yet, is lost
+        lost = Gap(call.start, None, None)
+    rows_from = partial(_rows, leader.engine, high, call.timestamp)
+    rows, gap, reached = await run_preemptible(read_past, rows_from, call.start, high, INTENTS_MAX)
+    leader.check()
+    return Salvaged(overlaid(rows, sorted(values.items(), reverse=True), reached, False), gap or lost, reached)
+
+
+def _rows(engine: Engine, end: bytes, timestamp: Timestamp, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+    for key, _, value in mvcc.scan(engine, start, end, timestamp):
+        yield key, value
+
+
+def _filter_of(leader: Leader, data: bytes) -> Passes | None:
+    try:
+        return leader.leaders.remote_filters(data) if data else None
+    except DatabaseError as error:  # the caller checks every row again
+        log.debug("a filter cannot be read, so all rows are sent: %s", error)
+        return None
+
+
+async def _settled_part(
+    leader: Leader, low: bytes, high: bytes, timestamp: Timestamp, reverse: bool
+) -> tuple[bytes, bytes, Values]:
+    """Wait for the open marks of a span. Return its first part, and what is committed there but not in the engine."""
+    while True:
+        commits = leader.pending.visible_in(low, high, timestamp)
+        still_open = [commit for commit in commits if not commit.committed]
+        if not still_open:
+            break
+        await leader.wait_for(still_open[0])
+    for commit in commits:
+        if not commit.places:
+            low, high = commit.narrowed(low, high, INTENTS_MAX, reverse=reverse)
+    intents: dict[TxnId, Values] = {commit.txn: {} for commit in commits if commit.values is None}
+    if intents:
+        low, high = _add_intents(leader, low, high, intents, reverse)
+    overlay: Values = {}
+    for commit in commits:
+        values = commit.values
+        if values is None:
+            overlay.update(intents[commit.txn])
+        else:
+            overlay.update({key: values[key] for key in commit.keys_in(low, high) if key in values})
+    return low, high, overlay
+
+
+def _add_intents(leader: Leader, low: bytes, high: bytes, found: dict[TxnId, Values], reverse: bool) -> Bounds:
+    """Add the intents of some transactions to `found`; the bounds of the part where these are all. It yields."""
+    left, size = INTENTS_MAX, 0  # those of other transactions count too: they take as long to read
+    for key, intent in leader.intents(low, high, reverse=reverse):
+        if intent.txn in found:
+            found[intent.txn][key] = intent.value
+        left, size = left - 1, size + len(intent.value or b"")
+        if not left or size > SIFTED_BYTES_MAX:
+            return (key, high) if reverse else (low, key + b"\x00")
+    return low, high
+
+
+async def intents_in(leader: Leader, call: IntentsIn) -> Answer:
+    """See `IntentsIn`. Raises 40001 where they may have been taken back."""
+    found: dict[TxnId, Values] = {call.txn: {}}
+    low, high = await run_preemptible(_add_intents, leader, call.start, call.end, found, call.reverse)
+    leader.check()
+    if not leader.stands(call.txn, call.roll):
+        raise lost_locks()
+    return Intents(low, high, found[call.txn])
+
+
+async def intents_on(leader: Leader, call: IntentsOn) -> Answer:
+    """See `IntentsOn`. Raises 40001 where they were taken back."""
+    return Intents(b"", b"", await run_preemptible(_own_intents, leader, call))
+
+
+def _own_intents(leader: Leader, call: IntentsOn) -> Values:
+    found: Values = {}
+    size = 0
+    for key in each(call.keys):
+        leader.check()
+        intent = intent_at(leader.engine, key)
+        if intent is None or intent.txn != call.txn:
+            raise lost_locks()
+        found[key] = intent.value
+        size += len(intent.value or b"")
+        if size > ANSWER_BYTES:
+            break
+    return found
+
+
+# ---- versions by their time ----------------------------------------------------------------------
+
+
+async def versions_in(leader: Leader, call: VersionsIn) -> Answer:
+    """See `VersionsIn`. The versions of one key come together."""
+    _admit(leader, call.since)
+    found: list[tuple[bytes, Timestamp]] = []
+    for portion in mvcc.version_portions(Outline(leader.engine), call.start, call.end, call.since, call.until):
+        for version in portion:
+            if len(found) >= call.count_max and version.key != found[-1][0]:
+                return Versions(found, version.key)
+            found.append((version.key, Timestamp(version.timestamp)))
+        await yield_now(queued=True)
+        _admit(leader, call.since)
+    return Versions(found, b"")
+
+
+async def read_changes(leader: Leader, call: ReadChanges) -> Answer:
+    """See `ReadChanges`."""
+    values: list[tuple[bytes | None, bytes | None]] = []
+    size = 0
+    for timestamp, key in call.commits:
+        _, after = await version_of(leader, key, timestamp)
+        _, before = await version_of(leader, key, Timestamp(timestamp - 1))
+        _admit(leader, Timestamp(timestamp - 1))
+        values.append((before, after))
+        size += len(before or b"") + len(after or b"")
+        if size > ANSWER_BYTES:
+            break
+    return Changed(values)
+
+
+async def landmarks_in(leader: Leader, call: LandmarksIn) -> Answer:
+    """See `LandmarksIn`."""
+    leader.check()
+    start, end = max(call.start, leader.descriptor.span.start), min(call.end, leader.descriptor.span.end)
+    if start >= end:
+        return Landmarks([])
+    slices = await leader.leaders.blocking.run(partial(leader.engine.weights, *mvcc.versions_of(start, end)))
+    return Landmarks([mvcc.key_of(key) for key, _ in slices or []])
+
+
+async def pairs_in(leader: Leader, call: PairsIn) -> Answer:
+    """See `PairsIn`."""
+    leader.check()
+    pairs: list[Pair] = await run_preemptible(list, islice(leader.engine.scan(call.start, call.end), call.count_max))
+    leader.check()
+    return Pairs(pairs)
+
+
+async def close(leader: Leader, call: Close) -> Answer:
+    """See `Close`."""
+    leader.check()
+    leader.oracle.hear(call.timestamp)
+    if call.wait:
+        for commit in list(leader.pending.commits.values()):
+            if call.spans and not any(commit.touches(start, end) for start, end in call.spans):
+                continue
+            while leader.pending.commits.get(commit.txn) is commit and commit.hides_from(call.timestamp):
+                await leader.wait_for(commit)
+        leader.replica.tell_commits()
+    return ClosedAt(leader.closed_below(call.timestamp), leader.replica.applied)
+
+
+def describe(leader: Leader, _call: Describe) -> Answer:
+    """See `Describe`."""
+    return Description(leader.replica.members, leader.replica.size_bytes, leader.replica.ledger.collected)

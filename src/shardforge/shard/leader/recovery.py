@@ -1,0 +1,100 @@
+"""A new leader finds the intents in its shard. They become marks, for which readers wait (rules R2 and R5)."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Sequence
+from itertools import chain
+
+from shardforge.ports import Blocking
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import distinct
+from shardforge.scheduler.yielding import each, yield_now
+from shardforge.shard.command import Intent, decode_intent, file_name
+from shardforge.shard.leader.marks import Pending, PendingCommit
+from shardforge.shard.reader import ShardReader
+from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
+from shardforge.storage.files import failure
+from shardforge.storage.past_damage import read_past
+from shardforge.storage.sst.writer import read_pairs
+
+INTENTS_A_TURN = 5_000
+
+log = logging.getLogger("shardforge.store")
+
+
+def _intents(shard: ShardReader) -> Iterator[tuple[bytes, Intent]]:
+    """The intents of a shard; of a damaged one that no other node has, those that can be read."""
+    span, members = shard.descriptor.span, shard.replica.members
+    at = span.start
+    try:
+        for key, intent in shard.intents(at, span.end):
+            yield key, intent
+            at = key + b"\x00"
+    except DamageError as error:
+        if len(members.voters) + len(members.learners) > 1:
+            raise
+        log.error("shard %d: intents may be lost: %s", shard.replica.id, error)
+    else:
+        return
+    engine = shard.replica.engine
+    while at < span.end:
+        pairs, _, at = read_past(lambda start: mvcc.intents(engine, start, span.end), at, span.end, INTENTS_A_TURN)
+        for key, data in pairs:
+            yield key, decode_intent(data)
+
+
+async def _keys_of_file(shard: ShardReader, blocking: Blocking, first: bytes, intent: Intent) -> list[bytes]:
+    """The keys in a transaction's file. None unless it is whole: it is not committed then, and never will be.
+
+    Raises: StorageError when there is no room to look into it.
+    """
+    found = [mvcc.piece(shard.engine, file_name(first, intent.txn), number) for number in range(intent.pieces)]
+    pieces = [piece for piece in found if piece is not None]
+    if len(pieces) < intent.pieces:
+        return []
+    try:
+        pairs = await blocking.run(lambda: read_pairs(b"".join(pieces)))
+    except OSError as error:
+        raise failure(error, "read a file of new rows") from error
+    return [key[1:-8] for key, _ in pairs]
+
+
+async def recover_marks(shard: ShardReader, blocking: Blocking) -> None:
+    """Mark the intents that the shard holds. Nobody writes any meanwhile. It yields."""
+    shard.pending.clear()
+    by_txn: dict[int, PendingCommit] = {}
+    in_files: dict[int, list[bytes]] = {}
+    for seen, (key, intent) in enumerate(_intents(shard), 1):
+        commit = by_txn.get(intent.txn)
+        if commit is None:
+            commit = by_txn[intent.txn] = PendingCommit(intent.txn, intent.floor, [])
+            commit.anchor = intent.anchor
+        assert isinstance(commit.keys, list)
+        commit.keys.append(key)
+        if intent.pieces:
+            commit.files = (*commit.files, key)
+            in_files.setdefault(intent.txn, []).extend(await _keys_of_file(shard, blocking, key, intent))
+        commit.timestamp = max(commit.timestamp, intent.timestamp)
+        if seen % INTENTS_A_TURN == 0:
+            await yield_now()
+    for txn, keys in in_files.items():
+        by_txn[txn].keys = _with_files(by_txn[txn].keys, keys)
+    for commit in by_txn.values():
+        await add_in_steps(shard.pending, commit)
+
+
+def _with_files(intents: Sequence[bytes], in_files: Sequence[bytes]) -> list[bytes]:
+    return distinct(Pile(chain(each(intents), each(in_files))))
+
+
+async def add_in_steps(pending: Pending, commit: PendingCommit) -> bool:
+    """Set a mark of many keys, letting others run. False: see `Pending.extend`."""
+    pending.open(commit)
+    for start in range(0, len(commit.keys), INTENTS_A_TURN):
+        if start:
+            await yield_now()
+        if not pending.extend(commit, commit.keys[start : start + INTENTS_A_TURN]):
+            return False
+    return True

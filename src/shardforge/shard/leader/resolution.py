@@ -1,0 +1,91 @@
+"""The intents of a decided transaction in one shard become versions, or go: a few at a time.
+
+Nobody waits for that, so other commands of the shard wait for one step of it, however large the transaction was. Only
+who writes the same keys has to come behind it there, as a key has one intent: `first` orders these keys at once.
+Large transactions wait for the end instead (`loads.way_cleared`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+
+from shardforge.ids import Timestamp, TxnId
+from shardforge.shard.command import Outcome, Resolve
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.marks import PendingCommit
+
+KEYS_A_STEP = 125
+"""Applying so many takes some milliseconds: each is read, removed and written."""
+BYTES_A_STEP = 2 << 20
+"""A step has fewer keys where their values are large."""
+
+
+class Resolution:
+    """One transaction's way out of one shard, from `begin` on."""
+
+    def __init__(self, leader: Leader, txn: TxnId, timestamp: Timestamp, keys: Sequence[bytes], size: int) -> None:
+        """`timestamp` 0: the intents go. `size`: their bytes, where that is known."""
+        self._step_keys = max(1, min(KEYS_A_STEP, BYTES_A_STEP * len(keys) // max(1, size)))
+        self._leader = leader
+        self._txn = txn
+        self._timestamp = timestamp
+        self._keys = keys
+        self._at = 0
+        self._ordered: frozenset[bytes] = frozenset()
+        """The keys of the step that is under way."""
+        self._early: set[bytes] = set()
+        """The keys that were ordered early: others may have intents on them by now."""
+        self._under_way = 0
+
+    def begin(self, *, deferred: bool = True) -> None:
+        """Order the first step, with the next command if it may wait for one. For few keys that is all."""
+        commit = self._commit()
+        if commit is not None and len(self._keys) > self._step_keys:
+            commit.resolve_first = self.first
+        self._step(self._leader.defer if deferred else self._leader.propose)
+        self._end_if_done()
+
+    def first(self, keys: Collection[bytes]) -> None:
+        """Order these keys of the transaction, if they are not yet, before anything that is proposed from now on."""
+        missing = [key for key in keys if key not in self._early and key not in self._ordered]
+        self._early.update(missing)
+        for start in range(0, len(missing), KEYS_A_STEP):
+            self._order(missing[start : start + KEYS_A_STEP], self._leader.propose, step=False)
+
+    def _commit(self) -> PendingCommit | None:
+        return self._leader.pending.commits.get(self._txn)
+
+    def _step(self, order: Callable[[Resolve, Callable[[Outcome], None]], None]) -> None:
+        while self._at < len(self._keys):
+            keys = self._keys[self._at : self._at + self._step_keys]
+            self._at += self._step_keys
+            if self._early:
+                keys = [key for key in keys if key not in self._early]
+            if keys:
+                self._ordered = frozenset(keys)
+                self._order(keys, order, step=True)
+                return
+
+    def _order(
+        self, keys: Sequence[bytes], order: Callable[[Resolve, Callable[[Outcome], None]], None], *, step: bool
+    ) -> None:
+        self._under_way += 1
+        order(Resolve(self._txn, self._timestamp, keys), partial(self._applied, keys, step))
+
+    def _applied(self, keys: Sequence[bytes], step: bool, outcome: Outcome) -> None:
+        self._under_way -= 1
+        if outcome is Outcome.APPLIED:
+            commit = self._commit()
+            if commit is not None:
+                self._leader.pending.release(commit, keys)
+            if step:
+                self._step(self._leader.propose)
+        else:
+            self._leader.leaders.renew(self._leader)  # the next tenure finds what is left
+        self._end_if_done()
+
+    def _end_if_done(self) -> None:
+        commit = self._commit()
+        if commit is not None and not self._under_way and self._at >= len(self._keys):
+            self._leader.pending.close(commit)

@@ -1,0 +1,249 @@
+"""The leaders of one node: it begins a tenure for each replica that leads, ends it, and passes calls to it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, TypeAlias
+
+from shardforge.errors import TransactionError
+from shardforge.ids import NodeId, ShardId, start_of
+from shardforge.ports import Blocking, Clock
+from shardforge.shard.access import Access
+from shardforge.shard.calls import Calls
+from shardforge.shard.command import Command, Outcome
+from shardforge.shard.leader import commits, endings, loads, locking, messages, orphans, reads, stored, validation
+from shardforge.shard.leader.garbage import GarbageCollector
+from shardforge.shard.leader.inbox import Inbox
+from shardforge.shard.leader.leader import CommitListener, Leader
+from shardforge.shard.leader.messages import Answer, Call, MovedError, TxnCall
+from shardforge.shard.leader.orphans import Orphans
+from shardforge.shard.leader.reads import RemoteFilters
+from shardforge.shard.leader.rollcall import begin_tenure
+from shardforge.shard.leader.waits import LockWaits
+from shardforge.shard.oracle.authority import Authority
+from shardforge.shard.oracle.client import Oracle
+from shardforge.shard.replica import Replica
+from shardforge.shard.waiting import settle
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import EngineClosedError
+
+Handler: TypeAlias = Callable[[Leader, Any], Answer | Coroutine[Any, Any, Answer]]
+
+
+class Leaders:
+    """The tenures of one node, and what they share."""
+
+    def __init__(
+        self,
+        access: Access,
+        authority: Authority,
+        oracle: Oracle,
+        calls: Calls,
+        clock: Clock,
+        blocking: Blocking,
+        retention_us: int,
+        remote_filters: RemoteFilters,
+    ) -> None:
+        self.host = access.host
+        self.access = access
+        self.authority = authority
+        self.oracle = oracle
+        self.calls = calls
+        self.clock = clock
+        self.blocking = blocking
+        self.remote_filters = remote_filters
+        self.led: dict[ShardId, Leader] = {}
+        self.listeners: list[CommitListener] = []
+        self.waits = LockWaits()
+        self.garbage = GarbageCollector(self.led, oracle, clock, retention_us, self.host.lacks_space)
+        self.roll_calls = 0
+        self.locks_lost = 0
+        """Roll calls that a process has missed, and commits that were aborted for its silence."""
+        self.orphans_resolved = 0
+        self._inbox = Inbox(self.led, access.network)
+        self._orphans: dict[ShardId, Orphans] = {}
+        self._former: dict[ShardId, NodeId] = {}
+        """The other node that has last led each shard."""
+        self._reshaping: list[ShardId] = []
+        self._members: dict[int, NodeId] = {}
+        self._stopped = False
+        self._handlers: dict[type[Call], Handler] = {
+            messages.ReadKeys: reads.read_keys,
+            messages.ScanSpans: reads.scan_spans,
+            messages.ScanPastDamage: reads.scan_past_damage,
+            messages.IntentsIn: reads.intents_in,
+            messages.IntentsOn: reads.intents_on,
+            messages.VersionsIn: reads.versions_in,
+            messages.ReadChanges: reads.read_changes,
+            messages.LandmarksIn: reads.landmarks_in,
+            messages.PairsIn: reads.pairs_in,
+            messages.Close: reads.close,
+            messages.Describe: reads.describe,
+            messages.LockRow: locking.lock_row,
+            messages.LockFree: locking.lock_free,
+            messages.Unlock: locking.unlock,
+            messages.CommitAll: commits.commit_all,
+            messages.Mark: commits.mark,
+            messages.Check: validation.check,
+            messages.Decide: commits.decide,
+            messages.Inquire: commits.inquire,
+            messages.Settle: commits.inquire,
+            messages.Finish: endings.finish,
+            messages.ListMarked: endings.list_marked,
+            messages.ForgetRecords: endings.forget_records,
+            messages.Stream: loads.stream,
+            messages.Unmark: loads.unmark,
+            messages.Order: loads.order,
+            stored.ReadPortion: stored.read_portion,
+            stored.Measure: stored.measure,
+        }
+        self.host.listen(self._on_change)
+        oracle.listeners.append(self._on_roster)
+
+    # ---- calls -----------------------------------------------------------------------------------
+
+    def handle(self, kind: type[Call], handler: Handler) -> None:
+        """Let a handler answer a further kind of call. It is called again after the repair of damage that it meets."""
+        self._handlers[kind] = handler
+
+    def answer(self, leader: Leader, call: Call) -> Answer | Coroutine[Any, Any, Answer]:
+        """Carry out a call, at once if that needs no waiting."""
+        answer = None
+        if self._takes(leader, call):
+            try:
+                answer = self._handlers[type(call)](leader, call)
+            except DamageError:
+                answer = None
+        return answer if isinstance(answer, Answer) else self._answer_later(leader, call, answer)
+
+    def _takes(self, leader: Leader, call: Call) -> bool:
+        if isinstance(call, TxnCall) and not (leader.open and start_of(call.txn) in self.oracle.members):
+            return False
+        return not leader.over and leader.lease.held()
+
+    async def _answer_later(self, leader: Leader, call: Call, begun: Coroutine[Any, Any, Answer] | None) -> Answer:
+        while True:
+            damage: DamageError | None = None
+            try:
+                if begun is not None:
+                    return await begun
+                await self._admit(leader, call)
+                answer = self._handlers[type(call)](leader, call)
+                return answer if isinstance(answer, Answer) else await answer
+            except DamageError as error:
+                damage = error
+            except MovedError:
+                self.renew(leader)  # its caller never comes back to this tenure
+                raise
+            except EngineClosedError:
+                leader.check()
+                raise
+            begun = None
+            await leader.replaced(damage)
+
+    async def _admit(self, leader: Leader, call: Call) -> None:
+        while not self._takes(leader, call):
+            leader.check()
+            if not isinstance(call, TxnCall) or not leader.lease.held():
+                await self.host.heard()
+            elif not leader.open:
+                await leader.changed.wait()
+            else:
+                await self.oracle.refresh()  # the process may have joined a moment ago
+                if start_of(call.txn) not in self.oracle.members:
+                    raise declared_dead()
+
+    # ---- tenures ---------------------------------------------------------------------------------
+
+    def listen(self, listener: CommitListener) -> None:
+        """Tell a listener of the commits of all tenures here, present and future."""
+        for listeners in [self.listeners, *[leader.listeners for leader in self.led.values()]]:
+            listeners.append(listener)
+
+    def unlisten(self, listener: CommitListener) -> None:
+        """Undo `listen`."""
+        for listeners in [self.listeners, *[leader.listeners for leader in self.led.values()]]:
+            listeners.remove(listener)
+
+    def _on_change(self, replica: Replica) -> None:
+        self.authority.on_change(replica)
+        shard, leader = replica.id, self.led.get(replica.id)
+        if replica.lead is not None and replica.lead != self.host.node:
+            self._former[shard] = replica.lead
+        if leader is not None:
+            leader.lease.drop()
+            leader.changed.send()
+            if leader.replica.led_term == leader.term and leader.descriptor.epoch == leader.replica.descriptor.epoch:
+                return
+            self._end(leader)
+        if replica.led_term and not replica.sealed and shard not in self._reshaping and not self._stopped:
+            leader = self.led[shard] = Leader(self, replica)
+            self._orphans[shard] = Orphans(leader)
+            self.garbage.adopt(leader)
+            self.roll_calls += 1
+            _ = leader.tasks.spawn(self._begin(leader, self._former.pop(shard, None)))
+
+    async def _begin(self, leader: Leader, former: NodeId | None) -> None:
+        await begin_tenure(leader, former)
+        self._orphans[leader.replica.id].look()
+
+    def _end(self, leader: Leader) -> None:
+        del self.led[leader.replica.id], self._orphans[leader.replica.id]
+        handle = self.access.router.shard_of(leader.descriptor.span.start)
+        if handle.leader is leader:
+            self.access.forget(handle)
+        self.garbage.inherit(leader)
+        leader.end()
+
+    def renew(self, leader: Leader) -> None:
+        """End a tenure whose memory may be wrong. The next one begins if the replica still leads."""
+        if not leader.over:
+            self._end(leader)
+            self._on_change(leader.replica)
+
+    async def reshape(self, replica: Replica, command: Command) -> Outcome:
+        """Order a Split, a Seal or a Merge between two tenures."""
+        outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        self._reshaping.append(replica.id)
+        if replica.id in self.led:
+            self._end(self.led[replica.id])
+        replica.propose(command, partial(self._reshaped, replica, outcome))
+        return await outcome
+
+    def _reshaped(self, replica: Replica, waiter: asyncio.Future[Outcome], outcome: Outcome) -> None:
+        self._reshaping.remove(replica.id)
+        asyncio.get_running_loop().call_soon(self._on_change, replica)  # a split has yet to change the descriptor
+        settle(waiter, outcome)
+
+    def _on_roster(self) -> None:
+        before, self._members = self._members, self.oracle.members
+        if before.keys() - self._members.keys():
+            for leader in self.led.values():
+                leader.has_strays = True
+
+    async def watch(self) -> None:
+        """Look after slow calls and orphans, until cancelled."""
+        while True:
+            await self.clock.sleep(orphans.LOOK_SECONDS)
+            self._inbox.look()
+            for watch in list(self._orphans.values()):
+                watch.look()
+
+    async def stop(self) -> None:
+        """End all tenures, for good."""
+        self._stopped = True
+        ended = list(self.led.values())
+        for leader in ended:
+            self._end(leader)
+        await self._inbox.stop()
+        for leader in ended:
+            await leader.tasks.stop()
+
+
+def declared_dead() -> TransactionError:
+    """The error of whatever a process does after it was taken off the roster."""
+    return TransactionError(
+        "terminating connection because this node was cut off from the cluster", "57P01", hint="Connect again."
+    )

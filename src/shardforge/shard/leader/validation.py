@@ -1,0 +1,92 @@
+"""Rule R3: after its timestamp is drawn, a transaction's locks still stand, and what it has read is unchanged.
+
+Others run amid the check of many rows. That does no harm: whoever sets a mark meanwhile draws a later timestamp.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.errors import TransactionError
+from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.leader.leader import Leader, lost_locks
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import DONE, Answer, Check, Reads
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Outline
+
+CHECKS_A_TURN: Final = 256
+"""Keys or spans that are looked at before others run."""
+
+
+async def check(leader: Leader, call: Check) -> Answer:
+    """See `Check`. Raises 40001."""
+    if call.reads is not None:
+        await check_reads(leader, call.txn, call.reads, call.timestamp)
+    check_locks(leader, call.txn, call.roll)
+    return DONE
+
+
+def check_locks(leader: Leader, txn: TxnId, roll: Timestamp) -> None:
+    """Raise 40001 unless the transaction has held its locks without a break (rule R4)."""
+    leader.check()
+    if not leader.stands(txn, roll):
+        raise lost_locks()
+
+
+async def check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) -> None:
+    """Raise 40001 if another's write of what was read has, or may yet have, a timestamp after the snapshot."""
+    since = reads.snapshot
+    leader.check()
+    for number, key in enumerate(reads.keys, 1):
+        if _key_changed(leader, txn, key, since, until):
+            raise _dependency_failure()
+        if not number % CHECKS_A_TURN:
+            await yield_now()
+            leader.check()
+    for number, (start, end) in enumerate(reads.spans, 1):
+        if await _span_changed(leader, txn, start, end, since, until):
+            raise _dependency_failure()
+        if not number % CHECKS_A_TURN:
+            await yield_now()
+        leader.check()
+    if since < leader.replica.collected:  # a deletion may have left no trace
+        raise _dependency_failure()
+
+
+def _key_changed(leader: Leader, txn: TxnId, key: bytes, since: Timestamp, until: Timestamp) -> bool:
+    commit = leader.pending.by_key.get(key)
+    while commit is not None:
+        if commit.txn != txn and _may_fall_in(commit, since, until):
+            return True
+        commit = commit.below.get(key)
+    return since < leader.changed_at(key)
+
+
+async def _span_changed(
+    leader: Leader, txn: TxnId, start: bytes, end: bytes, since: Timestamp, until: Timestamp
+) -> bool:
+    for commit in leader.pending.commits.values():
+        if commit.txn != txn and _may_fall_in(commit, since, until) and commit.touches(start, end):
+            return True
+    for number, found in enumerate(mvcc.version_portions(Outline(leader.engine), start, end, since, until)):
+        if found:
+            return True
+        if number:
+            await yield_now()
+    return False
+
+
+def _may_fall_in(commit: PendingCommit, since: Timestamp, until: Timestamp) -> bool:
+    if commit.timestamp:
+        return since < commit.timestamp <= until
+    return commit.floor < until
+
+
+def _dependency_failure() -> TransactionError:
+    return TransactionError(
+        "could not serialize access due to read/write dependencies among transactions",
+        "40001",
+        hint="The transaction might succeed if retried.",
+    )

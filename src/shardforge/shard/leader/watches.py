@@ -1,0 +1,219 @@
+"""A watch notes at a shard's leader which keys of some spans are committed, for a subscriber in any process.
+
+The subscriber pulls these *hints*. After a pull, the first new hint wakes it, so nobody polls. A watch ends with its
+tenure, when it has too many hints, and when its subscriber has gone. The next pull makes a new one, which says from
+which timestamp on it is complete. So a slow or lost subscriber costs writers nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from itertools import count
+from typing import Final, Protocol, TypeAlias
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import NodeId, Timestamp
+from shardforge.scheduler.yielding import free_later
+from shardforge.shard.calls import Method
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import Answer, Bounds, Call
+from shardforge.shard.leader.service import Leaders
+from shardforge.shard.waiting import Signal
+
+PAGE_HINTS = 5000
+CHECK_SECONDS: Final = 10.0
+"""So often a watch asks whether its subscriber in another process is still there."""
+RETRY_SECONDS: Final = 0.5
+
+WAKE: Final = Method("shard.wake", tuple[int, bool], bool)
+"""Takes a subscriber's number and whether there is news for it. Gives whether it is still there."""
+
+Hint: TypeAlias = tuple[Timestamp, bytes]
+
+log = logging.getLogger("shardforge.shard")
+
+
+class Pull(Call, frozen=True, tag=40):
+    """Asks for the hints that a subscriber does not have yet. It may be repeated, and may come late."""
+
+    node: NodeId
+    subscriber: int
+    spans: Sequence[Bounds]
+    """In order."""
+    infix: bytes
+    """Only keys that contain it count."""
+    hints_max: int
+    watch: int
+    taken: int
+    """The subscriber has so many hints of that watch."""
+    timestamp: Timestamp
+    marked_max: int | None
+    """None waits for the marks that may end up at or before the timestamp. Else so many of their keys are named."""
+
+
+class Pulled(Answer, frozen=True, tag=140):
+    """The next hints of a watch."""
+
+    watch: int
+    floor: Timestamp
+    """The watch may have missed commits up to here."""
+    hints: Sequence[Hint]
+    more: bool
+    closed: Timestamp
+    """No further hint will be at or below it."""
+    marked: Sequence[bytes] | None
+    """None: they are too many."""
+
+
+class Subscriber(Protocol):
+    """The owner of watches, in its own process."""
+
+    def wake(self) -> None:
+        """A watch has news."""
+        ...
+
+    def shards_changed(self) -> None:
+        """The node's map of the shards has changed."""
+        ...
+
+
+class Watch:
+    """A listener of one leader."""
+
+    def __init__(self, leader: Leader, number: int, call: Pull) -> None:
+        self.number = number
+        self.owner = call.node, call.subscriber
+        self.floor = leader.oracle.last  # a leader hears of each timestamp before its listeners do
+        self.hints: list[Hint] = []
+        self.first = 0
+        """So many hints were taken before these."""
+        self.ended = False
+        self.has_news = False
+        """Whether the subscriber has yet to be woken."""
+        self.changed = Signal()
+        self._armed = True
+        self._leader = leader
+        self._call = call
+        self._starts = [start for start, _ in call.spans]
+
+    def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
+        """See `CommitListener`."""
+        mine = [(timestamp, key) for key in keys if self._is_mine(key)]
+        if mine:
+            self.hints += mine
+            if self._armed:
+                self._armed, self.has_news = False, True
+                self.changed.send()
+            if len(self.hints) > self._call.hints_max:
+                self.end()
+
+    def _is_mine(self, key: bytes) -> bool:
+        at = bisect_right(self._starts, key) - 1
+        return at >= 0 and key < self._call.spans[at][1] and self._call.infix in key
+
+    def end(self) -> None:
+        """Listen no more."""
+        self._leader.listeners = [one for one in self._leader.listeners if one is not self]  # it may be in a loop
+        free_later(self.hints)
+        self.ended, self.hints = True, []
+        self.changed.send()
+
+    def forget(self, taken: int) -> None:
+        """The subscriber has so many hints."""
+        if taken > self.first:
+            del self.hints[: taken - self.first]
+            self.first = taken
+
+    def answer(self, call: Pull) -> Pulled:
+        """The first hints that the subscriber lacks."""
+        if call.watch == self.number:
+            self.forget(call.taken)
+        self._armed = True
+        marks = _marks(self._leader, call)
+        closed = min([call.timestamp, *(Timestamp(one.timestamp - 1) if one.timestamp else one.floor for one in marks)])
+        marked = None
+        if sum(len(one.keys) for one in marks) <= (call.marked_max or 0):
+            marked = [key for one in marks for key in one.keys if self._is_mine(key)]
+        return Pulled(self.number, self.floor, self.hints[:PAGE_HINTS], len(self.hints) > PAGE_HINTS, closed, marked)
+
+
+def _marks(leader: Leader, call: Pull) -> list[PendingCommit]:
+    """The marks that a reader of the spans has to heed (rule R2)."""
+    return [
+        commit
+        for commit in leader.pending.commits.values()
+        if commit.hides_from(call.timestamp) and any(commit.touches(start, end) for start, end in call.spans)
+    ]
+
+
+def watch_of(leader: Leader, node: NodeId, subscriber: int) -> Watch | None:
+    """A subscriber's watch at a leader."""
+    return next((one for one in leader.listeners if isinstance(one, Watch) and one.owner == (node, subscriber)), None)
+
+
+class Watches:
+    """Answers pulls at one node's leaders, and wakes that node's subscribers."""
+
+    def __init__(self, leaders: Leaders) -> None:
+        self.subscribers: dict[int, Subscriber] = {}
+        self._leaders = leaders
+        self._node = leaders.host.node
+        self._numbers = count(leaders.clock.wall_us() + 1)  # watches of the node's last run may still be there
+        leaders.handle(Pull, self._on_pull)
+        leaders.calls.answer(WAKE, self._on_wake)
+        leaders.access.listeners.append(self._on_map)
+
+    def subscribe(self, subscriber: Subscriber) -> int:
+        """The number by which a new subscriber pulls."""
+        number = next(self._numbers)
+        self.subscribers[number] = subscriber
+        return number
+
+    def unsubscribe(self, number: int) -> None:
+        """End a subscriber's watches here. Those at other nodes find out by themselves."""
+        del self.subscribers[number]
+        for leader in self._leaders.led.values():
+            if (watch := watch_of(leader, self._node, number)) is not None:
+                watch.end()
+
+    def _on_map(self) -> None:
+        for subscriber in self.subscribers.values():
+            subscriber.shards_changed()
+
+    async def _on_wake(self, call: tuple[int, bool]) -> bool:
+        subscriber = self.subscribers.get(call[0])
+        if subscriber is not None and call[1]:
+            subscriber.wake()
+        return subscriber is not None
+
+    async def _on_pull(self, leader: Leader, call: Pull) -> Answer:
+        leader.oracle.hear(call.timestamp)  # marks that are set from now on are later
+        for commit in _marks(leader, call) if call.marked_max is None else ():
+            while leader.pending.commits.get(commit.txn) is commit and commit.hides_from(call.timestamp):
+                await leader.wait_for(commit)
+        leader.check()
+        watch = watch_of(leader, call.node, call.subscriber)
+        if watch is None:
+            watch = Watch(leader, next(self._numbers), call)
+            leader.listeners.append(watch)
+            leader.tasks.spawn(self._attend(watch))
+        return watch.answer(call)
+
+    async def _attend(self, watch: Watch) -> None:
+        """Wake a watch's subscriber, for as long as both are there."""
+        leaders, (node, number), there = self._leaders, watch.owner, True
+        while there and (watch.has_news or not watch.ended):
+            if not watch.has_news:
+                await watch.changed.wait(None if node == self._node else CHECK_SECONDS)
+            has_news, watch.has_news = watch.has_news, False
+            try:
+                there = await leaders.calls.to(node, WAKE, (number, has_news))
+            except DatabaseError as error:
+                log.debug("node %d is not told of commits for now: %s", node, error)
+                watch.has_news |= has_news
+                await leaders.clock.sleep(RETRY_SECONDS)
+                there = node in leaders.oracle.members.values()
+        watch.end()

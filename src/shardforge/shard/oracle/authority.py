@@ -1,0 +1,231 @@
+"""The controller's side of timestamps and membership, on the node that leads the meta shard.
+
+It answers only under the meta shard's lease. It gives no timestamp above the durable window, and prepares the next
+window well before. A process that has not renewed its membership for `DEAD_SECONDS` is taken off the roster.
+Invariant: a process has stopped serving, by its own clock, before it is taken off for its silence.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from shardforge.errors import ConsensusError
+from shardforge.ids import STARTS_MAX, NodeId, Timestamp
+from shardforge.ports import Clock
+from shardforge.shard.command import WINDOW_ANCHOR, WINDOW_RECORD, Enrol, Outcome, Window, record_of
+from shardforge.shard.host import Host
+from shardforge.shard.leader.messages import MovedError
+from shardforge.shard.lease import Lease
+from shardforge.shard.ledger import Roster
+from shardforge.shard.oracle.horizon import Hold, Horizon, holds_in, horizon_of
+from shardforge.shard.oracle.messages import Draw, Join, Leave, News, Renew, Reserve
+from shardforge.shard.oracle.timestamps import TimestampOracle
+from shardforge.shard.replica import Replica
+from shardforge.shard.waiting import Signal, settle
+from shardforge.storage.damage import DamageError
+
+LEASE_SECONDS: Final = 3.0
+"""A process serves for so long after it has sent a renewal that was answered."""
+DEAD_SECONDS: Final = 4.0
+LOOK_SECONDS: Final = 0.5
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class Term:
+    """The controller's memory during one Raft term of the meta shard."""
+
+    def __init__(self, host: Host, meta: Replica, clock: Clock) -> None:
+        self.meta = meta
+        self.number = meta.led_term
+        self.lease = Lease(host, meta, clock)
+        window = record_of(meta.engine, WINDOW_ANCHOR, WINDOW_RECORD)
+        self.timestamps = TimestampOracle(Timestamp(0) if window is None else window.timestamp)
+        self.extending = False
+        self.silences: dict[int, float] = {}
+        """For how many seconds each process was listened to in vain."""
+        self.readers: dict[int, Timestamp] = {}
+        self.holds: tuple[int, list[Hold]] = (0, [])
+        """The holds as of an entry."""
+        self.enrolling = asyncio.Lock()
+
+
+class Authority:
+    """One node's. Its calls raise MovedError unless the node leads the meta shard."""
+
+    def __init__(self, host: Host, clock: Clock) -> None:
+        self.term: Term | None = None
+        self.full = ""
+        self.lacks_space = False
+        """The controller's loop sets both; see `Horizon`."""
+        self.requests = 0
+        """Calls for timestamps, for monitoring."""
+        self.on_roster: Callable[[Roster], None] = lambda roster: None
+        self._host = host
+        self._clock = clock
+        self._wall_us = clock.wall_us
+        self._extended = Signal()
+
+    def on_change(self, replica: Replica) -> None:
+        """A replica's role or members have changed."""
+        term = self.term
+        if term is not None and replica is term.meta:
+            term.lease.drop()
+            if replica.led_term != term.number:
+                self.term = None
+
+    def begin(self, meta: Replica) -> None:
+        """This node leads the meta shard. Raises DamageError."""
+        if self.term is None:
+            self.term = Term(self._host, meta, self._clock)
+            self.on_roster(meta.ledger.roster)
+
+    def leased_term(self) -> int:
+        """The meta shard's term while this node leads it under its lease; else 0."""
+        term = self.term
+        return term.number if term is not None and term.lease.held() else 0
+
+    async def _leased(self) -> Term:
+        while True:
+            term = self.term
+            if term is None:
+                raise MovedError
+            if term.lease.held():
+                return term
+            await self._host.heard()
+
+    @staticmethod
+    def _news(term: Term, numbers: Sequence[int], version: int = -1, horizon: Horizon | None = None) -> News:
+        roster = term.meta.ledger.roster
+        return News(numbers, term.timestamps.last, None if roster.version == version else roster, horizon)
+
+    # ---- timestamps ------------------------------------------------------------------------------
+
+    def try_next(self) -> Timestamp | None:
+        """A timestamp above all given before; None if it takes `draw`."""
+        term = self.term
+        if term is None or not term.lease.held():
+            return None
+        wall_us = self._wall_us()
+        if term.timestamps.is_low(wall_us) and not term.extending:
+            term.extending = True
+            bound = term.timestamps.proposed_window(wall_us)
+            term.meta.propose(Window(WINDOW_ANCHOR, bound), partial(self._extend, term, bound))
+        return term.timestamps.try_next(wall_us)
+
+    def _extend(self, term: Term, bound: Timestamp, outcome: Outcome) -> None:
+        term.extending = False
+        if outcome is Outcome.APPLIED:
+            term.timestamps.extend(bound)
+            self._extended.send()
+
+    def draw(self, call: Draw) -> News | Coroutine[Any, Any, News]:
+        """See `Draw`."""
+        self.requests += 1
+        return self._draw_now(call) or self._draw_later(call)
+
+    def _draw_now(self, call: Draw) -> News | None:
+        term = self.term
+        if term is None or not term.lease.held():
+            return None
+        term.timestamps.reach(call.after)
+        numbers: list[int] = []
+        for _ in range(call.count):
+            drawn = self.try_next()
+            if drawn is None:
+                return None
+            numbers.append(drawn)
+        return self._news(term, numbers, call.version)
+
+    async def _draw_later(self, call: Draw) -> News:
+        while True:
+            await self._leased()
+            news = self._draw_now(call)
+            if news is not None:
+                return news
+            await self._extended.wait(LOOK_SECONDS / 10)
+
+    async def reserve(self, call: Reserve) -> News:
+        """See `Reserve`."""
+        await self._draw_later(Draw(0, 1))  # the distance counts from the clock
+        term = await self._leased()
+        reserved = term.timestamps.reserve(call.distance_us)
+        return self._news(term, [] if reserved is None else [reserved])
+
+    # ---- membership ------------------------------------------------------------------------------
+
+    async def join(self, call: Join) -> News:
+        """See `Join`."""
+        term = await self._leased()
+        async with term.enrolling:
+            roster = term.meta.ledger.roster
+            if roster.start_at(call.node) != call.former:
+                return self._news(term, [])
+            start = roster.last_start % STARTS_MAX + 1
+            while start in roster.members:
+                start = start % STARTS_MAX + 1
+            await self._enrol(term, [call.former], {start: call.node})
+        return self._news(term, [start])
+
+    async def leave(self, call: Leave) -> News:
+        """See `Leave`."""
+        term = await self._leased()
+        async with term.enrolling:
+            if call.start in term.meta.ledger.roster.members:
+                await self._enrol(term, [call.start], {})
+        return self._news(term, [])
+
+    async def _enrol(self, term: Term, gone: list[int], new: dict[int, NodeId]) -> None:
+        before = term.meta.ledger.roster
+        members = {start: node for start, node in before.members.items() if start not in gone} | new
+        outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        version = max(before.version + 1, term.timestamps.last)  # it grows also where a salvage has lost the roster
+        roster = Roster(version, members, max(new, default=before.last_start))
+        term.meta.propose(Enrol(before.version, roster), partial(self._enrolled, term, outcome))
+        if await outcome is not Outcome.APPLIED:
+            raise ConsensusError("the roster could not be changed", hint="Try again in a moment.")
+        for start in gone:
+            term.readers.pop(start, None)
+
+    def _enrolled(self, term: Term, waiter: asyncio.Future[Outcome], outcome: Outcome) -> None:
+        if outcome is Outcome.APPLIED:
+            self.on_roster(term.meta.ledger.roster)  # before this process draws another timestamp
+        settle(waiter, outcome)
+
+    async def renew(self, call: Renew) -> News:
+        """See `Renew`."""
+        term = await self._leased()
+        members = term.meta.ledger.roster.members
+        if call.start not in members or term.silences.get(call.start, 0.0) >= DEAD_SECONDS:
+            return self._news(term, [], call.version)
+        term.silences.pop(call.start, None)
+        term.readers[call.start] = call.oldest
+        readers = [term.readers.get(start, Timestamp(0)) for start in members]
+        try:
+            if term.holds[0] != term.meta.applied:
+                term.holds = term.meta.applied, holds_in(term.meta.engine)
+        except DamageError:  # nothing is removed until the holds can be read again
+            readers = [Timestamp(0)]
+        horizon = horizon_of(readers, term.holds[1], lacks_space=self.lacks_space, full=self.full)
+        return self._news(term, [call.start], call.version, horizon)
+
+    async def watch(self) -> None:
+        """Declare silent processes dead, until cancelled. A pause of this process counts as one look."""
+        while True:
+            await self._clock.sleep(LOOK_SECONDS)
+            term = self.term
+            if term is None:
+                continue
+            members = term.meta.ledger.roster.members
+            term.silences = {start: term.silences.get(start, -LOOK_SECONDS) + LOOK_SECONDS for start in members}
+            dead = [start for start, seconds in term.silences.items() if seconds >= DEAD_SECONDS]
+            if dead:
+                log.warning("the processes of nodes %s are silent, and declared dead", [members[one] for one in dead])
+                with suppress(ConsensusError):  # the next look tries again
+                    async with term.enrolling:
+                        await self._enrol(term, dead, {})

@@ -1,0 +1,139 @@
+"""A process's way to the controller's timestamps, and what it has last heard of the roster.
+
+All who ask in one turn of the event loop share a message. Nobody joins one that was sent: its answer could miss a
+commit that has been acknowledged since. In the controller's own process a timestamp is a function call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, cast
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import NodeId, Timestamp
+from shardforge.shard.access import Access
+from shardforge.shard.descriptor import META_START
+from shardforge.shard.leader.messages import Call, MovedError
+from shardforge.shard.ledger import Roster
+from shardforge.shard.oracle.authority import Authority
+from shardforge.shard.oracle.horizon import Horizon
+from shardforge.shard.oracle.messages import Draw, Leave, News, Reserve
+from shardforge.shard.waiting import Tasks, settle
+
+UNDER_WAY_MAX: Final = 4
+
+
+class Oracle:
+    """One node's. What waits raises ConsensusError 57P03 when there is no controller for long."""
+
+    def __init__(self, authority: Authority, access: Access, tasks: Tasks) -> None:
+        self.last = Timestamp(0)
+        """The newest timestamp that this process has heard of. Every one that is drawn from now on is above it."""
+        self.roster = Roster()
+        self.members: dict[int, NodeId] = {}
+        """Those of the roster."""
+        self.horizon = Horizon()
+        self.listeners: list[Callable[[], None]] = []
+        """Each is called when the roster has changed."""
+        self._authority = authority
+        self._access = access
+        self._tasks = tasks
+        self._waiting: list[asyncio.Future[Timestamp]] = []
+        self._under_way: list[Timestamp] = []
+        """`last` at the beginning of each request."""
+        authority.on_roster = self._learn
+
+    @property
+    def full(self) -> str:
+        """See `Horizon`."""
+        return self.horizon.full if self._authority.term is None else self._authority.full
+
+    @property
+    def awaited_from(self) -> Timestamp:
+        """Every timestamp that this process has yet to be given is above this one."""
+        return min(self._under_way, default=self.last)
+
+    def hear(self, timestamp: int) -> None:
+        """Somebody has drawn this timestamp."""
+        if timestamp > self.last:
+            self.last = Timestamp(timestamp)
+
+    def _learn(self, roster: Roster) -> None:
+        term = self._authority.term
+        salvaged = term is not None and term.meta.only_copy and roster is term.meta.ledger.roster
+        if roster.version > self.roster.version or (salvaged and roster != self.roster):
+            self.roster, self.members = roster, roster.members
+            for listener in list(self.listeners):
+                listener()
+
+    async def ask(self, call: Call) -> Sequence[int]:
+        """Call the controller, take over its news, and return their numbers."""
+        news: News | None = None
+        if self._authority.term is not None and isinstance(call, Draw):  # the meta shard's tenure begins with one
+            with suppress(MovedError):
+                drawn = self._authority.draw(call)
+                news = drawn if isinstance(drawn, News) else await drawn
+        if news is None:
+            news = cast("News", await self._access.ask_at(META_START, call))
+        self.hear(news.last)
+        if news.roster is not None:
+            self._learn(news.roster)
+        if news.horizon is not None:
+            self.horizon = news.horizon
+        return news.numbers
+
+    def try_next(self) -> Timestamp | None:
+        """A timestamp above all given before; None if `next` must be awaited."""
+        drawn = self._authority.try_next()
+        if drawn is not None:
+            self.last = drawn
+        return drawn
+
+    async def next(self) -> Timestamp:
+        """A timestamp above all given before."""
+        drawn = self.try_next()
+        if drawn is not None:
+            return drawn
+        waiter: asyncio.Future[Timestamp] = asyncio.get_running_loop().create_future()
+        if not self._waiting and len(self._under_way) < UNDER_WAY_MAX:
+            self._under_way.append(self.last)
+            _ = self._tasks.spawn(self._fetch(self.last))
+        self._waiting.append(waiter)
+        return await waiter
+
+    async def _fetch(self, since: Timestamp) -> None:
+        while self._waiting:
+            waiters, self._waiting = self._waiting, []
+            try:
+                numbers = await self.ask(Draw(self.roster.version, len(waiters)))
+            except DatabaseError as error:
+                for waiter in waiters:
+                    if not waiter.done():
+                        waiter.set_exception(error)
+            else:
+                for waiter, number in zip(waiters, numbers, strict=True):
+                    settle(waiter, Timestamp(number))
+            self._under_way.remove(since)
+            since = self.last
+            self._under_way.append(since)
+        self._under_way.remove(since)
+
+    async def refresh(self) -> Timestamp:
+        """Learn the present roster, and return the last timestamp that was given. It costs the controller no entry."""
+        await self.ask(Draw(self.roster.version, 0))
+        return self.last
+
+    async def reserve(self, distance_us: int) -> Timestamp | None:
+        """A timestamp that the others come to so much later, or with `reach`; None where there is none now."""
+        numbers = await self.ask(Reserve(distance_us))
+        return Timestamp(numbers[0]) if numbers else None
+
+    async def reach(self, reserved: Timestamp) -> Timestamp:
+        """Draw a timestamp above one that was reserved; INFINITY stands for any."""
+        return Timestamp((await self.ask(Draw(self.roster.version, 1, reserved)))[0])
+
+    async def report_exit(self, start: int) -> None:
+        """Have a process declared dead at once. Requires: it has exited."""
+        await self.ask(Leave(start))

@@ -1,0 +1,55 @@
+"""The calls that the meta shard's leader answers as the controller. Each is answered with `News`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardforge.ids import NodeId, Timestamp
+from shardforge.shard.leader.messages import Answer, Call
+from shardforge.shard.ledger import Roster
+from shardforge.shard.oracle.horizon import Horizon
+
+
+class Draw(Call, frozen=True, tag=30):
+    """Asks for timestamps above `after`, which may be one that was reserved. INFINITY is whichever is reserved."""
+
+    version: int
+    """The version of the caller's roster."""
+    count: int
+    after: Timestamp = Timestamp(0)
+
+
+class Reserve(Call, frozen=True, tag=31):
+    """Asks for a timestamp that the others come to so much later. There may be none."""
+
+    distance_us: int
+
+
+class Join(Call, frozen=True, tag=32):
+    """Asks for a start number in place of the one that the node has, or of 0. So a late copy ends no later run."""
+
+    node: NodeId
+    former: int
+
+
+class Renew(Call, frozen=True, tag=33):
+    """Renews a process's lease, and says from which timestamp on it reads."""
+
+    version: int
+    start: int
+    oldest: Timestamp
+
+
+class Leave(Call, frozen=True, tag=34):
+    """Says that a process has ended its sessions, or has exited."""
+
+    start: int
+
+
+class News(Answer, frozen=True, tag=130):
+    numbers: Sequence[int]
+    """The timestamps, or the start number that was given or renewed. Empty: the call was refused."""
+    last: Timestamp
+    roster: Roster | None
+    """None where the caller has this one."""
+    horizon: Horizon | None = None

@@ -1,0 +1,96 @@
+"""What a node runs over its replicas for as long as it lives: its leaders, its way to all shards, and timestamps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+from shardforge.ids import NodeId, TxnId
+from shardforge.ports import Blocking, Clock, Network
+from shardforge.shard.access import Access
+from shardforge.shard.calls import Calls
+from shardforge.shard.descriptor import META_START
+from shardforge.shard.host import Host
+from shardforge.shard.leader.messages import Location
+from shardforge.shard.leader.reads import RemoteFilters
+from shardforge.shard.leader.rollcall import LIVING, ROLL_CALL, Claim
+from shardforge.shard.leader.service import Leaders
+from shardforge.shard.leader.watches import Watches
+from shardforge.shard.oracle.authority import Authority
+from shardforge.shard.oracle.client import Oracle
+from shardforge.shard.oracle.messages import Draw, Join, Leave, Renew, Reserve
+from shardforge.shard.waiting import Tasks
+
+
+class Claimant(Protocol):
+    """The transactions of this node's process, as leaders ask for them."""
+
+    def claims(self, start: int, location: Location, page: int) -> tuple[list[Claim], bool]:
+        """See `ROLL_CALL`."""
+        ...
+
+    def living(self, txns: list[TxnId]) -> list[TxnId]:
+        """See `LIVING`."""
+        ...
+
+
+class ShardServices:
+    """Made before the host starts. `nodes` lists those whose addresses are known."""
+
+    def __init__(
+        self,
+        host: Host,
+        network: Network,
+        nodes: Callable[[], Iterable[NodeId]],
+        clock: Clock,
+        blocking: Blocking,
+        retention_us: int,
+        remote_filters: RemoteFilters,
+    ) -> None:
+        self.host = host
+        self.network = network
+        self.clock = clock
+        self.blocking = blocking
+        self.claimant: Claimant | None = None
+        """Set while the process is a member."""
+        self._tasks = Tasks()
+        self.access = Access(host, network, nodes, clock)
+        self.authority = authority = Authority(host, clock)
+        self.oracle = Oracle(authority, self.access, self._tasks)
+        calls = Calls(host.node, network, lambda: self.controller)
+        calls.answer(ROLL_CALL, self._on_roll_call)
+        calls.answer(LIVING, self._on_living)
+        self.leaders = leaders = Leaders(
+            self.access, authority, self.oracle, calls, clock, blocking, retention_us, remote_filters
+        )
+        self.watches = Watches(leaders)
+        leaders.handle(Draw, lambda _, call: authority.draw(call))
+        leaders.handle(Reserve, lambda _, call: authority.reserve(call))
+        leaders.handle(Join, lambda _, call: authority.join(call))
+        leaders.handle(Renew, lambda _, call: authority.renew(call))
+        leaders.handle(Leave, lambda _, call: authority.leave(call))
+
+    @property
+    def controller(self) -> NodeId | None:
+        """The node that leads the meta shard, as far as this one has heard."""
+        return self.access.router.shard_of(META_START).node or None
+
+    async def _on_roll_call(self, asked: tuple[int, Location, int]) -> tuple[list[Claim], bool]:
+        if asked[1].node != self.host.node:
+            self.access.learn(asked[1])  # first: what an earlier leader grants from now on is thrown away (rule R6)
+        return ([], False) if self.claimant is None else self.claimant.claims(*asked)
+
+    async def _on_living(self, txns: list[TxnId]) -> list[TxnId]:
+        return [] if self.claimant is None else self.claimant.living(txns)
+
+    def start(self) -> None:
+        """Begin the work in the background."""
+        self.access.seed(replica.descriptor for replica in self.host.live if replica.alone)
+        garbage = self.leaders.garbage
+        for work in (self.authority.watch, self.leaders.watch, garbage.run, garbage.run_sweeps):
+            _ = self._tasks.spawn(work())
+
+    async def stop(self) -> None:
+        """End it, and all tenures."""
+        await self.leaders.stop()
+        await self._tasks.stop()

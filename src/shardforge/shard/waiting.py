@@ -1,0 +1,88 @@
+"""Ways to wait that statements may use. These run in flows that are no tasks, where asyncio's timeouts fail."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from shardforge.errors import DatabaseError
+
+T = TypeVar("T")
+
+log = logging.getLogger("shardforge.shard")
+
+
+def settle(future: asyncio.Future[T], value: T) -> None:
+    """Give a future its result, unless its waiter has gone."""
+    if not future.done():
+        future.set_result(value)
+
+
+async def ended(task: asyncio.Task[Any], seconds: float | None) -> None:
+    """Return when a task has ended, or after so long. A cancellation leaves the task alone."""
+    end = Signal()
+    task.add_done_callback(end.send)
+    await end.wait(seconds)
+
+
+class Signal:
+    """Wakes all who wait at the moment when it is sent."""
+
+    def __init__(self) -> None:
+        self._waiters: dict[asyncio.Future[bool], None] = {}
+
+    def send(self, _cause: object = None) -> None:
+        """Wake them."""
+        for waiter in self._waiters:
+            settle(waiter, True)
+
+    async def wait(self, seconds: float | None = None) -> bool:
+        """Whether it was sent within so many seconds."""
+        loop = asyncio.get_running_loop()
+        waiter: asyncio.Future[bool] = loop.create_future()
+        timer = None if seconds is None else loop.call_later(seconds, settle, waiter, False)
+        self._waiters[waiter] = None
+        try:
+            return await waiter
+        finally:
+            del self._waiters[waiter]
+            if timer is not None:
+                timer.cancel()
+
+
+class Tasks:
+    """Work in the background that ends with its owner. A DatabaseError ends a task quietly; others are logged."""
+
+    def __init__(self) -> None:
+        self._running: dict[asyncio.Task[Any], None] = {}
+        self._cancelled = False
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Begin work."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._running[task] = None
+        task.add_done_callback(self._ended)
+        if self._cancelled:
+            task.cancel()
+        return task
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        del self._running[task]
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, DatabaseError):
+            log.debug("work in the background has ended: %s", error)
+        elif error is not None:
+            log.error("work in the background has ended on an internal error", exc_info=error)
+
+    def cancel(self) -> None:
+        """End all work, and what is begun from now on."""
+        self._cancelled = True
+        for task in self._running:
+            task.cancel()
+
+    async def stop(self) -> None:
+        """Cancel, and return when all has ended."""
+        self.cancel()
+        await asyncio.gather(*self._running, return_exceptions=True)

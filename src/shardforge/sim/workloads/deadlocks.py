@@ -1,0 +1,73 @@
+"""Transactions of several nodes that take rows, tables and advisory locks in any order, beside others that keep one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+from shardforge.errors import DatabaseError
+from shardforge.sim.clients import Client, rows_of
+from shardforge.sql.session.session import Session
+
+ROWS = 4
+THINKING_SECONDS = 0.05
+PATIENCE_SECONDS = 45.0
+"""No fault keeps a transaction waiting for so long."""
+_OTHER_LOCKS = (
+    "LOCK TABLE crossing IN SHARE MODE",
+    "SELECT true FROM pg_advisory_xact_lock(40)",
+    "SELECT id FROM crossing WHERE id = 0 FOR SHARE",
+)
+
+
+class Deadlocks:
+    """Every deadlock ends, its victim leaves nothing behind, and transactions that lock in order are never victims."""
+
+    def __init__(self) -> None:
+        self._wrong: list[str] = []
+        self._added: Counter[tuple[str, int, str]] = Counter()
+        """The increments by table, row and outcome."""
+
+    async def prepare(self, session: Session) -> None:
+        """Make counters at zero: `crossing` is locked in any order, and `orderly` by rising ids."""
+        for table in ("crossing", "orderly"):
+            await session.execute(f"CREATE TABLE IF NOT EXISTS {table} (id int PRIMARY KEY, n int)")
+            await session.execute(f"INSERT INTO {table} SELECT generate_series(0, {ROWS}), 0 ON CONFLICT DO NOTHING")
+
+    async def step(self, client: Client) -> None:
+        """Add one to two or three counters."""
+        random, loop = client.random, asyncio.get_running_loop()
+        table, rows = "crossing", random.sample(range(ROWS), random.randint(2, 3))
+        if random.random() < 0.4:
+            table, rows = "orderly", sorted(rows)
+        statements = [f"UPDATE {table} SET n = n + 1 WHERE id = {row}" for row in rows]
+        if table == "crossing" and random.random() < 0.4:
+            statements.insert(random.randrange(len(rows)), random.choice(_OTHER_LOCKS))
+
+        async def add(session: Session) -> None:
+            await session.execute("BEGIN")
+            try:
+                for statement in statements:
+                    await session.execute(statement)
+                    await asyncio.sleep(random.uniform(0, THINKING_SECONDS))
+            except DatabaseError as error:
+                if error.sqlstate == "40P01" and table == "orderly":
+                    self._wrong.append(f"a deadlock was reported where none can be: {statements}")
+                raise
+            await session.execute("COMMIT")
+
+        began = loop.time()
+        answer = await client.attempt(add, seconds=PATIENCE_SECONDS)
+        if loop.time() - began >= PATIENCE_SECONDS:
+            self._wrong.append(f"a transaction waited without end: {statements}")
+        self._added.update((table, row, answer.outcome) for row in rows)
+
+    async def judge(self, session: Session) -> list[str]:
+        """Each counter has the increments that were acknowledged, and none that was refused."""
+        wrong = list(self._wrong)
+        for table in ("crossing", "orderly"):
+            for row, count in await rows_of(session, f"SELECT id, n FROM {table}"):
+                least = self._added[table, row, "ok"]
+                if not least <= count <= least + self._added[table, row, "unknown"]:
+                    wrong.append(f"row {row} of {table} is {count} after {least} acknowledged increments")
+        return wrong

@@ -1,0 +1,53 @@
+"""About how many rows and bytes some spans hold. The leader of each shard takes the sample."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardforge.scheduler.yielding import run_preemptible
+from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.leader.messages import Call
+from shardforge.shard.leader.stored import Measure
+from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.sql.execute.remote_filter.terms import Owner, RemoteFilter, encode
+from shardforge.storage.estimation import Amount
+from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.past.store import FollowedShard
+
+
+def by_shard(coordinator: Coordinator, spans: Sequence[Span]) -> dict[Shard, list[Span]]:
+    """The part of the spans that each shard has."""
+    found: dict[Shard, list[Span]] = {}
+    for start, end in spans:
+        for shard, low, high in coordinator.router.shards_of(start, end):
+            found.setdefault(shard, []).append((low, high))
+    return found
+
+
+async def amount_in(
+    coordinator: Coordinator, spans: Sequence[Span], space: IndexSpace | None = None, *, enough: int = 0
+) -> Amount:
+    """The amount of one index's entries in the spans, or of all keys. `enough`: see `Measure`. Raises: 57P03."""
+    place = None if space is None else space.place()
+    owned = b"" if place is None else encode(RemoteFilter((), (), b"", (), (), b"", (), Owner(*place)))
+    found = Amount(0, 0, 0)
+    while spans:
+        shards = by_shard(coordinator, spans)
+        count = sum(map(len, shards.values()))
+        calls: list[tuple[Shard, Call]] = []
+        for shard, parts in shards.items():
+            call = Measure(parts, owned, count, enough)
+            reader = shard.copy if isinstance(shard, FollowedShard) else shard.leader
+            if reader is None or not reader.is_current():
+                calls.append((shard, call))
+                continue
+            found = found.plus(await run_preemptible(call.of, reader.engine, None if space is None else space.owner()))
+            if 0 < enough <= found.rows:
+                return found
+        spans = []
+        for (shard, _), answer in zip(calls, await ask_all(calls), strict=True):
+            if answer is None:
+                spans += shards[shard]
+            else:
+                found = found.plus(answer.amount)
+    return found

@@ -1,0 +1,127 @@
+"""The first catalog of a cluster, and what the catalog of an earlier release lacks.
+
+Each process looks for this work before it loads the catalog, so nobody has to be told of it. One of them does it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import (
+    DEFAULT_CTYPE,
+    FIRST_USER_OID,
+    POSTGRES_DATABASE,
+    PUBLIC_SCHEMA,
+    SUPERUSER,
+    TEMPLATE0,
+    TEMPLATE1,
+    Database,
+    Role,
+    Schema,
+)
+from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.roles import DATABASE_OWNER
+from shardforge.sql.catalog.sharing.journal import POSITION_KEY
+from shardforge.sql.catalog.snapshot import (
+    Change,
+)
+from shardforge.sql.catalog.stored_rows import put_locked, stored_rows, write_changes
+from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.txn.internal import transact
+
+log = logging.getLogger("shardforge.catalog")
+
+_OPEN: Final = (Grant(0, "c", SUPERUSER), Grant(SUPERUSER, "CTc", SUPERUSER))
+TEMPLATES: Final = (
+    Database(
+        TEMPLATE1,
+        "template1",
+        comment="default template for new databases",
+        ctype=DEFAULT_CTYPE,
+        template=True,
+        acl=_OPEN,
+    ),
+    Database(
+        TEMPLATE0,
+        "template0",
+        comment="unmodifiable empty database",
+        ctype=DEFAULT_CTYPE,
+        template=True,
+        closed=True,
+        acl=_OPEN,
+    ),
+)
+"""The template databases. CREATE DATABASE copies template1 by default."""
+
+
+async def prepare(coordinator: Coordinator) -> None:
+    """Write what is missing."""
+
+    async def write(transaction: Transaction) -> list[Role]:
+        _, counter = await transaction.claim(codec.OID_COUNTER)  # keeps the processes apart
+        created, old = await _missing(coordinator)
+        await write_changes(transaction, created)
+        rows = {codec.descriptor_key("role", 0, r.id): codec.encode_row(0, replace(r, checked=True)) for r in old}
+        await put_locked(transaction, rows)
+        if counter is None:
+            transaction.put(codec.OID_COUNTER, codec.encode(FIRST_USER_OID + 1))
+        return old
+
+    old = await transact(coordinator, write) if any(await _missing(coordinator)) else []
+    names = [role.name for role in old if role.superuser and role.id != SUPERUSER]
+    if names:
+        log.warning(
+            "privileges are checked now: the roles that could log in before are superusers, as they could do"
+            " everything (%s). To limit one: ALTER ROLE name NOSUPERUSER, then GRANT what it needs",
+            ", ".join(names),
+        )
+
+
+async def _missing(coordinator: Coordinator) -> tuple[list[Change], list[Role]]:
+    """The objects to be made, and the roles whose rights are not written down yet."""
+    stored = await stored_rows(coordinator, codec.kind_prefix("database"), codec.kind_prefix("role"))
+    found = [codec.decode_row(row)[1] for rows in stored for _, row in rows]
+    created = [] if found else _first_objects()
+    # Release 0.1.0 had no templates. Where a log exists they were made, whatever users have done to them since.
+    has_templates = any(isinstance(one, Database) and one.template for one in found)
+    if not has_templates and await coordinator.read_latest(POSITION_KEY) is None:
+        created += _with_schemas(TEMPLATES)
+    return created, [one for one in found if isinstance(one, Role) and not one.checked]
+
+
+def _first_objects() -> list[Change]:
+    role = Role(
+        id=SUPERUSER,
+        name="shardforge",
+        superuser=True,
+        create_database=True,
+        create_role=True,
+        replication=True,
+        bypass_rls=True,
+        checked=True,
+    )
+    databases = (
+        Database(
+            id=POSTGRES_DATABASE,
+            name="postgres",
+            comment="default administrative connection database",
+            ctype=DEFAULT_CTYPE,
+        ),
+        Database(id=FIRST_USER_OID, name="shardforge", ctype=DEFAULT_CTYPE),
+    )
+    return [Change("role", 0, role.id, role), *_with_schemas(databases)]
+
+
+def _with_schemas(databases: Iterable[Database]) -> list[Change]:
+    return [change for one in databases for change in (Change("database", 0, one.id, one), _public_schema(one.id))]
+
+
+def _public_schema(database_id: int) -> Change:
+    """The schema that every new database has."""
+    schema = Schema(PUBLIC_SCHEMA, "public", database_id, owner=DATABASE_OWNER, comment="standard public schema")
+    return Change("schema", database_id, schema.id, schema)

@@ -1,0 +1,97 @@
+"""The log of the catalog's changes, which gives all processes one order of them.
+
+    s counter catalog       the position of the newest entry
+    s cataloglog <slot>     an entry; it replaces the one that is `SLOTS` positions older
+
+An entry is written by the transaction whose changes it lists, so it exists exactly if they are committed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from shardforge.ids import Timestamp
+from shardforge.keys import meta_key
+from shardforge.scheduler.yielding import run_preemptible, yield_point
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.snapshot import Change
+from shardforge.sql.catalog.statistics import Renewals, TablePlace, TableStatistics
+from shardforge.txn.coordinator import Coordinator, Transaction
+
+POSITION_KEY: Final = meta_key("counter", "catalog")
+SLOTS: Final = 256
+"""A process that has missed more entries reads the whole catalog again."""
+
+
+class Publication(NamedTuple):
+    """The changes that one commit has made to the catalog."""
+
+    position: int
+    changes: Sequence[Change]
+    statistics: Renewals
+    analyzed: bool
+    """Whether the statistics are those of an ANALYZE."""
+    unseen: Sequence[int]
+    """The indexes and storages that were filled outside the transaction, so that older snapshots may see a part."""
+
+
+class _Content(msgspec.Struct, array_like=True):
+    changes: list[tuple[str, int, int, bytes | None]]
+    statistics: list[tuple[TablePlace, TableStatistics | None]]
+    analyzed: bool
+    unseen: list[int]
+
+
+_decoder = msgspec.msgpack.Decoder(_Content)
+
+
+def position_in(stored: bytes | None) -> int:
+    """The position that the row of `POSITION_KEY` holds."""
+    return 0 if stored is None else codec.decode_int(stored)
+
+
+async def append(transaction: Transaction, publication: Publication) -> Publication:
+    """Write the next entry, and return it with its position. Other DDL cannot commit until the transaction ends."""
+    content = await run_preemptible(_encode, publication)
+    transaction.lock_timeout_ms = 0  # only another commit is waited for
+    position = position_in((await transaction.claim(POSITION_KEY))[1]) + 1
+    await transaction.claim(_slot(position))
+    transaction.put(POSITION_KEY, codec.encode(position))
+    transaction.put(_slot(position), position.to_bytes(8) + content)
+    return publication._replace(position=position)
+
+
+async def read(coordinator: Coordinator, position: int) -> tuple[Publication, Timestamp] | None:
+    """A committed entry and the timestamp of its commit; None when a later entry has replaced it."""
+    timestamp, stored = await coordinator.newest(_slot(position))
+    if stored is None or int.from_bytes(stored[:8]) != position:
+        return None
+    return await run_preemptible(_decode, position, stored), Timestamp(timestamp)
+
+
+def _slot(position: int) -> bytes:
+    return meta_key("cataloglog", position % SLOTS)
+
+
+def _encode(publication: Publication) -> bytes:
+    # A transaction may change one relation a thousand times. Other objects need each step, as they may swap names.
+    last = {change.id: change for change in publication.changes if change.kind == "relation"}
+    rows = []
+    for change in publication.changes:
+        yield_point()
+        kind, database, oid, descriptor = change
+        if kind != "relation" or last[oid] is change:
+            rows.append((kind, database, oid, None if descriptor is None else codec.encode_row(database, descriptor)))
+    statistics = list(publication.statistics.items())
+    return msgspec.msgpack.encode(_Content(rows, statistics, publication.analyzed, list(publication.unseen)))
+
+
+def _decode(position: int, stored: bytes) -> Publication:
+    content, changes = _decoder.decode(memoryview(stored)[8:]), []
+    for kind, database, oid, row in content.changes:
+        yield_point()
+        changes.append(Change(kind, database, oid, None if row is None else codec.decode_row(row)[1]))
+    return Publication(position, changes, dict(content.statistics), content.analyzed, content.unseen)

@@ -1,0 +1,196 @@
+"""The notes that a process keeps of other processes' strong table locks, and the messages that make and drop them.
+
+A note is a `LockOwner` in this process's `TableLocks`, so it waits and is waited for like a transaction here. Each
+sender numbers its messages, and a message that a later one has overtaken is ignored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.ids import TxnId
+from shardforge.shard.calls import NOTHING, Method
+from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers
+from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, TableLocks, Ticket, Waiter, modes_of
+
+POLL_SECONDS: Final = 0.3
+"""A request that still waits is answered after so long, and its sender asks again."""
+
+
+class Step(enum.IntEnum):
+    """The ways in which a process is asked for a lock. Each puts the request into the table's queue."""
+
+    TAKE = 1
+    """Grant the lock if it is free now."""
+    WAIT = 2
+    """Take a grant back, since another process has refused, and answer when the lock is free."""
+    OUTLAST = 3
+    """Answer when the present holders have ended."""
+
+
+class Holder(msgspec.Struct, frozen=True, array_like=True):
+    """A transaction with strong locks."""
+
+    serial: int
+    """A number from the same counter as its process's messages."""
+    process_id: int | None
+    transaction: TxnId | None
+    began_us: int
+
+
+class Request(msgspec.Struct, frozen=True, array_like=True):
+    """One step towards a lock."""
+
+    number: int
+    position: int
+    """The position of the sender's catalog."""
+    holder: Holder
+    table: int
+    mode: TableLockMode
+    ticket: Ticket
+    step: Step
+
+
+class Standing(msgspec.Struct, frozen=True, array_like=True):
+    """The locks that a process still has."""
+
+    number: int
+    position: int
+    serials: list[int]
+    """All its holders that have not ended."""
+    held: list[tuple[Holder, dict[int, int]]]
+    """Some of them, with all their locks. They wait for none."""
+
+
+class Verdict(msgspec.Struct, frozen=True, array_like=True):
+    """A search for deadlocks has chosen a request in the queue of another process."""
+
+    serial: int
+    ticket: Ticket
+    deadlock: tuple[str, str] | None
+    """The detail and the hint of its 40P01; None: it goes ahead with this ticket."""
+
+
+REQUEST: Final = Method("tables.request", Request, bool, seconds=CALL_SECONDS)
+RELEASE: Final = Method("tables.release", Standing, NOTHING, seconds=CALL_SECONDS)
+IN_FORCE: Final = Method("tables.in_force", NOTHING, Standing, seconds=CALL_SECONDS)
+VERDICT: Final = Method("tables.verdict", Verdict, NOTHING, seconds=CALL_SECONDS)
+
+
+class _Note:
+    def __init__(self, holder: Holder) -> None:
+        self.number = 0
+        """The number of the last message that was obeyed."""
+        self.owner = LockOwner(holder.process_id)
+        self.owner.transaction, self.owner.began_us, self.owner.noted = holder.transaction, holder.began_us, True
+
+
+class _Sender:
+    """The notes of one process."""
+
+    def __init__(self) -> None:
+        self.notes: dict[int, _Note] = {}
+        self.standing = Standing(0, 0, [], [])
+
+    def has_ended(self, serial: int) -> bool:
+        return serial <= self.standing.number and serial not in self.standing.serials
+
+    def note_for(self, holder: Holder, number: int) -> _Note | None:
+        """The note that a message is about; None: the message comes too late."""
+        if self.has_ended(holder.serial):
+            return None
+        note = self.notes.setdefault(holder.serial, _Note(holder))
+        return note if note.number <= number else None
+
+
+class Notes:
+    """All notes of one process."""
+
+    def __init__(self, locks: TableLocks, peers: Peers, reach: Callable[[int], Awaitable[None]]) -> None:
+        """`reach` installs the catalog's log up to a position."""
+        self._locks = locks
+        self._peers = peers
+        self._reach = reach
+        self._senders: dict[int, _Sender] = {}
+        peers.on_death.append(self._drop_all)
+
+    async def learn(self) -> None:
+        """Ask every process for its locks in force. From its answer on, it asks this one for each further lock."""
+        for start, standing in (await self._peers.ask(IN_FORCE, None)).items():
+            if start in self._peers.others:
+                sender = self._senders[start] = _Sender()
+                sender.standing = standing
+                for holder, held in standing.held:
+                    note = sender.notes[holder.serial] = _Note(holder)
+                    for table, bits in held.items():
+                        for mode in modes_of(bits):
+                            self._locks.grant(note.owner, table, mode)
+        # Until now these were refused and repeated, so no older answer has undone one of them.
+        self._peers.membership.answer(REQUEST, self._on_request)
+        self._peers.membership.answer(RELEASE, self._on_release)
+
+    def _sender(self, start: int) -> _Sender:
+        if start not in self._peers.others:  # it has died while its call waited here
+            raise ConsensusError("this process is no longer a member of the cluster")
+        return self._senders.setdefault(start, _Sender())
+
+    async def _on_request(self, start: int, request: Request) -> bool:
+        await self._reach(request.position)  # whoever begins after an OUTLAST must have the definitions of before it
+        note = self._sender(start).note_for(request.holder, request.number)
+        if note is None:
+            return False
+        if note.number < request.number:
+            note.number = request.number
+            self._queue(start, note.owner, request)
+        waiter = note.owner.waiting_for
+        if waiter is None:
+            return self._locks.holds(note.owner, request.table, request.mode)
+        if request.step is Step.TAKE:
+            return self._locks.take(waiter)
+        return await self._locks.until_free(waiter, POLL_SECONDS)
+
+    def _queue(self, start: int, owner: LockOwner, request: Request) -> None:
+        if owner.waiting_for is not None:
+            self._locks.advance(owner.waiting_for, request.ticket)
+            return
+        waiter = Waiter(owner, request.table, request.mode, request.ticket, outlasts=request.step is Step.OUTLAST)
+        waiter.on_advance = partial(self._report, start, request.holder, waiter, None)
+        waiter.future.add_done_callback(partial(self._ended, start, request.holder, waiter))
+        self._locks.enqueue(waiter)
+
+    def _ended(self, start: int, holder: Holder, waiter: Waiter, future: asyncio.Future[None]) -> None:
+        if isinstance(error := future.exception(), DatabaseError):
+            self._report(start, holder, waiter, (error.detail, error.hint))
+
+    def _report(self, start: int, holder: Holder, waiter: Waiter, deadlock: tuple[str, str] | None) -> None:
+        assert waiter.ticket is not None, "each request of another process has one"
+        verdict, peers = Verdict(holder.serial, waiter.ticket, deadlock), self._peers
+        _ = peers.tasks.spawn(peers.persist(lambda: peers.membership.everywhere(VERDICT, verdict, [start])))
+
+    async def _on_release(self, start: int, standing: Standing) -> None:
+        await self._reach(standing.position)
+        sender = self._sender(start)
+        if sender.standing.number < standing.number:
+            sender.standing = standing
+        for serial in list(filter(sender.has_ended, sender.notes)):
+            self._reduce(sender.notes.pop(serial), {})
+        for holder, held in standing.held:
+            if (note := sender.note_for(holder, standing.number)) is not None:
+                note.number = standing.number
+                self._reduce(note, held)
+
+    def _reduce(self, note: _Note, held: dict[int, int]) -> None:
+        if note.owner.waiting_for is not None:
+            self._locks.dequeue(note.owner.waiting_for)
+        self._locks.release_since(note.owner, held)
+
+    def _drop_all(self, start: int) -> None:
+        for note in self._senders.pop(start, _Sender()).notes.values():
+            self._reduce(note, {})

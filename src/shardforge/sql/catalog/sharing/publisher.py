@@ -1,0 +1,103 @@
+"""Commits of definitions and statistics: each is logged, installed in this process, and announced to the others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from shardforge.scheduler.cleanup import undone_by
+from shardforge.shard.calls import NOTHING, Method
+from shardforge.sql.catalog.sharing import journal
+from shardforge.sql.catalog.sharing.journal import Publication
+from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers, outcome_of
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
+from shardforge.sql.catalog.statistics import Renewals
+from shardforge.txn.coordinator import Transaction
+
+if TYPE_CHECKING:
+    from shardforge.sql.catalog.store import CatalogStore
+
+PUBLISHED: Final = Method("catalog.published", int, NOTHING, seconds=CALL_SECONDS)
+"""Asks a process to install the log up to a position."""
+_APART_SECONDS: Final = 0.2
+"""The pause between announcements that nobody waits for. Each makes every process plan its statements again."""
+
+
+class Publisher:
+    """The publications of one process."""
+
+    def __init__(self, catalog: CatalogStore, peers: Peers) -> None:
+        self._catalog = catalog
+        self._peers = peers
+        self._unannounced = 0
+        """The newest position that the background has to announce; 0: it rests."""
+        peers.membership.answer(PUBLISHED, lambda _sender, position: catalog.reach(position))
+
+    async def commit(
+        self, transaction: Transaction, changes: Sequence[Change] = (), statistics: Renewals | None = None
+    ) -> None:
+        """Commit a transaction that has written these rows, and return when every process has the new definitions.
+
+        The work goes on if the caller is cancelled. Raises: what a commit raises; the transaction has ended then.
+        """
+        await outcome_of(self._peers.tasks.spawn(self._commit(transaction, changes, statistics or {})))
+
+    async def _commit(self, transaction: Transaction, changes: Sequence[Change], statistics: Renewals) -> None:
+        logged = await undone_by(self._log(transaction, changes, statistics, analyzed=False), transaction.rollback)
+        try:
+            await transaction.commit()
+        finally:
+            if transaction.undecided:
+                transaction.on_end = partial(self._decided, logged, transaction)
+        if (announcement := self.committed(logged, transaction, awaited=bool(changes))) is not None:
+            await announcement
+
+    def _decided(self, publication: Publication | None, transaction: Transaction, committed: bool) -> None:
+        if committed:
+            self.committed(publication, transaction, awaited=False)
+
+    async def log(self, transaction: Transaction, overlay: CatalogSnapshot) -> Publication | None:
+        """Log a session's changes as the last work before its commit; None: it has made none."""
+        analyzed = {(overlay.database.id, oid): found for oid, found in overlay.statistics.uncommitted.items()}
+        return await self._log(transaction, overlay.changes, analyzed, analyzed=True)
+
+    async def _log(
+        self, transaction: Transaction, changes: Sequence[Change], statistics: Renewals, *, analyzed: bool
+    ) -> Publication | None:
+        if not changes and not statistics:
+            return None
+        unseen = self._catalog.filled_for(changes)
+        publication = await journal.append(transaction, Publication(0, changes, statistics, analyzed, unseen))
+        await self._catalog.reach(publication.position - 1)  # so the commit can be installed without waiting
+        return publication
+
+    def committed(
+        self,
+        publication: Publication | None,
+        transaction: Transaction,
+        overlay: CatalogSnapshot | None = None,
+        *,
+        awaited: bool,
+    ) -> asyncio.Task[None] | None:
+        """Install a logged commit. Returns the task that tells the other processes, if there is one to be `awaited`."""
+        if publication is None:
+            return None
+        self._catalog.install(publication, transaction.timestamp, overlay)
+        if not self._peers.others:
+            return None
+        if awaited:
+            return self._peers.tasks.spawn(self._peers.tell(PUBLISHED, publication.position))
+        if not self._unannounced:
+            _ = self._peers.tasks.spawn(self._announce_at_leisure())
+        self._unannounced = self._catalog.position
+        return None
+
+    async def _announce_at_leisure(self) -> None:
+        announced = 0
+        while announced < self._unannounced:
+            announced = self._unannounced
+            await self._peers.tell(PUBLISHED, announced)
+            await self._peers.clock.sleep(_APART_SECONDS)
+        self._unannounced = 0

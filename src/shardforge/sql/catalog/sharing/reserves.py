@@ -1,0 +1,123 @@
+"""The values of sequences that are reserved in the meta shard ahead of use, and handed out from memory.
+
+A reservation is a small transaction of its own that is never rolled back. Whoever hands out values next begins after
+the last reserved one, so no value comes twice. The first reservation has 32 values, as PostgreSQL logs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from shardforge.errors import QueryError, TransactionError
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Sequence
+from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
+from shardforge.txn.internal import transact
+
+CACHE_AHEAD: Final = 32
+MOST_AHEAD: Final = 4096
+
+
+def reach(sequence: Sequence, position: codec.Position | None, wanted: int) -> tuple[int, int]:
+    """(first value, how many) of the next reservation of at most `wanted` values, cycling at the bounds.
+
+    Raises: 2200H when the sequence is used up and does not cycle.
+    """
+    if position is None:
+        first = sequence.start
+    elif not position.called:
+        first = position.last
+    else:
+        first = position.last + sequence.increment
+        if not sequence.minimum <= first <= sequence.maximum:
+            if not sequence.cycle:
+                raise _used_up(sequence)
+            first = sequence.minimum if sequence.increment > 0 else sequence.maximum
+    if sequence.increment > 0:
+        room = (sequence.maximum - first) // sequence.increment + 1
+    else:
+        room = (first - sequence.minimum) // -sequence.increment + 1
+    return first, min(wanted, room)
+
+
+def _used_up(sequence: Sequence) -> QueryError:
+    which, bound = ("maximum", sequence.maximum) if sequence.increment > 0 else ("minimum", sequence.minimum)
+    return QueryError(f'nextval: reached {which} value of sequence "{sequence.name}" ({bound})', "2200H")
+
+
+async def update_position(
+    coordinator: Coordinator, storage_id: int, advance: Callable[[codec.Position | None], codec.Position]
+) -> codec.Position:
+    """Replace a storage's stored position by a function of it, and return the new one."""
+    key = codec.sequence_key(storage_id)
+
+    async def write(transaction: Transaction) -> codec.Position:
+        [held] = await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+        position = advance(None if held.value is None else codec.decode_position(held.value))
+        transaction.put(key, codec.encode(position))
+        return position
+
+    while True:
+        try:
+            return await transact(coordinator, write)
+        except TransactionError as error:
+            if error.sqlstate != "40001":  # a lock that a roll call has lost is no matter of the client's transaction
+                raise
+
+
+class Reserve:
+    """The reserved values of one sequence: `next`, `next + increment`, ... `count` of them."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self.next = self.count = 0
+        self.busy = asyncio.Lock()
+        """Held around the methods below, so that values are given in the order of their reservations."""
+        self.answers: dict[int, tuple[int, tuple[int, int]]] = {}
+        """The number and the answer of each process's last request, which may come again."""
+        self._end: int | None = None
+        """The stored position, while values that were drawn before it may be given back."""
+        self._ahead = CACHE_AHEAD
+
+    async def draw(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
+        """The first of the next values, and how many there are, which may be fewer. Raises: 2200H."""
+        if not self.count:
+            await self._reserve(sequence, max(wanted, sequence.cache, self._ahead))
+            self._ahead = min(2 * self._ahead, MOST_AHEAD)
+        first, count = self.next, min(self.count, wanted)
+        self.next += count * sequence.increment
+        self.count -= count
+        return first, count
+
+    async def _reserve(self, sequence: Sequence, wanted: int) -> None:
+        first, count = 0, 0
+
+        def advance(position: codec.Position | None) -> codec.Position:
+            nonlocal first, count
+            first, count = reach(sequence, position, wanted)
+            return codec.Position(first + (count - 1) * sequence.increment, called=True)
+
+        self._end = (await update_position(self._coordinator, sequence.storage_id, advance)).last
+        self.next, self.count = first, count
+
+    def give_back(self, sequence: Sequence, first: int, count: int) -> None:
+        """Values that were drawn and not used are the next ones, unless others have drawn since."""
+        if self._end is not None and self.next == first + count * sequence.increment:
+            self.next, self.count = first, self.count + count
+
+    async def set(self, sequence: Sequence, position: codec.Position) -> None:
+        """Let the values go on from a position."""
+        self.count, self._end, self._ahead = 0, None, CACHE_AHEAD
+        await update_position(self._coordinator, sequence.storage_id, lambda _: position)
+
+    async def position(self, sequence: Sequence) -> codec.Position:
+        """The position that `SELECT last_value, is_called` shows: values only reserved count as not yet given."""
+        unused = codec.Position(sequence.start, called=False)
+        if self.count:
+            return (
+                unused if self.next == sequence.start else codec.Position(self.next - sequence.increment, called=True)
+            )
+        data = await self._coordinator.read_latest(codec.sequence_key(sequence.storage_id))
+        return unused if data is None else codec.decode_position(data)

@@ -1,0 +1,109 @@
+"""The hidden numbers of rows in tables without a primary key. Each process reserves a block of them for itself."""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable
+from typing import Final
+
+from shardforge.keys import BUCKETS, bucket_boundary, hasher
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.sharing.reserves import update_position
+from shardforge.sql.types.oids import INT8
+from shardforge.txn.coordinator import Coordinator, Transaction
+
+BLOCK: Final = 4096
+NEAR_ROWS_MAX: Final = 64
+"""The rows of a larger transaction are spread as usual, or one load would fill one shard."""
+_BOUNDARIES: Final = [bucket_boundary(bucket) for bucket in range(BUCKETS + 1)]
+_hash_of: Callable[[tuple[int]], int] = hasher([INT8])
+
+
+class _Block:
+    __slots__ = ("end", "next", "reserving", "size")
+
+    def __init__(self) -> None:
+        self.next = self.end = 0
+        self.size = BLOCK
+        """The size of the next block. It grows where numbers are skipped."""
+        self.reserving = asyncio.Lock()
+
+
+class RowNumbers:
+    """The blocks of one process. Its numbers for one table only grow."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self.blocks: dict[int, _Block] = {}
+        """By storage number. Removing an entry only leaves a gap."""
+
+    def take_rowid(self, storage_id: int, near: Transaction | None = None) -> int | None:
+        """The next row number, if one is in memory.
+
+        `near` is for a table that is sharded by the hash of that number: the row goes to a shard that the transaction
+        writes already, so that its commit needs no further one.
+        """
+        block = self.blocks.get(storage_id)
+        if block is None:
+            return None
+        if near is not None:
+            self._skip(block, near)
+        if block.next == block.end:
+            return None
+        block.next += 1
+        return block.next - 1
+
+    def _skip(self, block: _Block, transaction: Transaction) -> None:
+        written = transaction.writes.values
+        if len(written) > NEAR_ROWS_MAX or transaction.streamed is not None:
+            return
+        for key in written:
+            span = self._coordinator.router.shard_of(key).descriptor.span
+            first, end = bisect_left(_BOUNDARIES, span.start), bisect_right(_BOUNDARIES, span.end) - 1
+            if first < end:  # the shard has these buckets whole
+                block.size = BLOCK * BUCKETS // (end - first)
+                while (
+                    end - first < BUCKETS
+                    and block.next < block.end
+                    and not first <= _hash_of((block.next,)) >> 10 < end
+                ):
+                    block.next += 1
+                return
+
+    async def _reserve(self, storage_id: int) -> None:
+        """Reserve row numbers for `take_rowid`."""
+        block = self.blocks.setdefault(storage_id, _Block())
+        async with block.reserving:
+            if block.next == block.end:
+                size = block.size
+                block.next = await self.rowid_block(storage_id, size)
+                block.end = block.next + size
+
+    def forget_rowids(self, storage_id: int) -> None:
+        """The next row number is above all that somebody has."""
+        self.blocks.pop(storage_id, None)
+
+    async def rowid_block(self, storage_id: int, wanted: int) -> int:
+        """So many row numbers that nobody else has, one after the other: the first."""
+
+        def advance(position: codec.Position | None) -> codec.Position:
+            return codec.Position((0 if position is None else position.last) + wanted, called=True)
+
+        return (await update_position(self._coordinator, storage_id, advance)).last - wanted + 1
+
+    async def rowid(self, storage_id: int, near: Transaction | None = None) -> int:
+        """A row number that no row of the table had before. `near`: see `take_rowid`."""
+        while (number := self.take_rowid(storage_id, near)) is None:
+            await self._reserve(storage_id)
+        return number
+
+    async def continue_rowids(self, storage_id: int, before: int) -> None:
+        """Let the row numbers of a storage, which has none yet, go on from where those of another are."""
+        data = await self._coordinator.read_latest(codec.sequence_key(before))
+        if data is not None:
+            await update_position(self._coordinator, storage_id, lambda _: codec.decode_position(data))
+
+    async def continue_rowids_after(self, storage_id: int, last: int) -> None:
+        """Let the row numbers of a storage, which has none yet, go on after a number."""
+        await update_position(self._coordinator, storage_id, lambda _: codec.Position(last, called=True))

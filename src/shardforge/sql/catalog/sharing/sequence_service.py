@@ -1,0 +1,279 @@
+"""The way to a sequence's values, which the controller hands out in one order for all processes.
+
+In the controller's process this is a function call. Another process has one request under way for each sequence, and
+all sessions that ask meanwhile share the next. It keeps no values, but for the spares of a statement with many rows. A
+temporary sequence stays with its session's process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from collections import deque
+from collections.abc import Iterable
+from copy import copy
+from dataclasses import dataclass
+from itertools import count, takewhile
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.shard.calls import Method
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Sequence
+from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers
+from shardforge.sql.catalog.sharing.reserves import MOST_AHEAD, Reserve, update_position
+from shardforge.sql.catalog.tablelocks import TableLocks
+from shardforge.txn.coordinator import Coordinator
+
+if TYPE_CHECKING:
+    from shardforge.txn.store import Store
+
+_ONE_BY_ONE: Final = 4
+"""A statement that does not know its rows draws so many values singly, and then as many as it has used."""
+_SPARE_NS: Final = 200_000_000
+"""Older spares are not used, so the values of a long statement stay near those of others."""
+
+
+class _Action(enum.IntEnum):
+    DRAW = 1
+    GIVE_BACK = 2
+    SET = 3
+    POSITION = 4
+
+
+class _Request(msgspec.Struct, frozen=True, array_like=True):
+    number: int
+    sequence: Sequence
+    action: _Action
+    value: int
+    count: int
+    """A number of values. For a position it is 1 if the value was handed out, and so in the answer."""
+
+
+SEQUENCE: Final = Method("catalog.sequence", _Request, tuple[int, int], seconds=CALL_SECONDS)
+
+
+@dataclass(slots=True)
+class _Spare:
+    sequence: Sequence
+    statement_us: int
+    drawn_ns: int
+    next: int
+    count: int
+    used: int = 0
+
+
+class Spares:
+    """The values that one session has drawn ahead of its statement's rows."""
+
+    __slots__ = ("by_storage", "rows")
+
+    def __init__(self) -> None:
+        self.by_storage: dict[int, _Spare] = {}
+        self.rows = 0
+        """The number of rows whose defaults are still to be computed, where an INSERT knows it."""
+
+
+class SequenceStore:
+    """The sequences as one process sees them. Who draws or sets has locked the sequence, but for `take`."""
+
+    def __init__(self, coordinator: Coordinator, locks: TableLocks) -> None:
+        self._coordinator = coordinator
+        self._locks = locks
+        self._store: Store | None = None
+        self._peers: Peers | None = None
+        self._term = 0
+        """The controller's term in which `_reserves` were made."""
+        self._reserves: dict[int, Reserve] = {}
+        self._temporary: dict[int, Reserve] = {}
+        self._queues: dict[int, deque[tuple[_Request, asyncio.Future[tuple[int, int]]]]] = {}
+        self._spares: dict[Spares, None] = {}
+        self._numbers = count(1)
+
+    def join(self, store: Store, peers: Peers) -> None:
+        """Take part in a membership. Without one, only stored positions can be read."""
+        self._store, self._peers = store, peers
+        peers.membership.answer(SEQUENCE, self._on_request)
+
+    def memories(self) -> Iterable[dict[int, Any]]:
+        """The reserves by storage number. Removing an entry only leaves a gap in its values."""
+        return self._reserves, self._temporary
+
+    # ---- sessions --------------------------------------------------------------------------------
+
+    def take(self, sequence: Sequence) -> int | None:
+        """The next value, if it is in this process's memory and no DDL has locked the sequence."""
+        reserve = self._reserve_of(sequence)
+        if reserve is None or not reserve.count or self._locks.bars_writers(sequence.id):
+            return None
+        value = reserve.next
+        reserve.next += sequence.increment
+        reserve.count -= 1
+        return value
+
+    async def next(self, spares: Spares, statement_us: int, sequence: Sequence) -> int:
+        """The next value for a session's statement. Raises: 2200H."""
+        assert self._peers is not None, "sessions that read the past draw nothing"
+        spare, clock = spares.by_storage.get(sequence.storage_id), self._peers.clock
+        if spare is not None and (
+            spare.statement_us != statement_us or clock.monotonic_ns() - spare.drawn_ns > _SPARE_NS
+        ):
+            self._give_back(spare)
+            spare = None
+        if self._reserve_of(sequence) is not None:
+            return (await self._ask(sequence, _Action.DRAW, 0, 1))[0]
+        if spare is None or not spare.count:
+            used = 0 if spare is None else spare.used
+            wanted = spares.rows or (1 if used < _ONE_BY_ONE else min(used, MOST_AHEAD))
+            first, drawn = await self._ask(sequence, _Action.DRAW, 0, wanted)
+            spare = _Spare(sequence, statement_us, clock.monotonic_ns(), first, drawn, used)
+            spares.by_storage[sequence.storage_id] = spare
+            self._spares[spares] = None
+        spare.next += sequence.increment
+        spare.count -= 1
+        spare.used += 1
+        return spare.next - sequence.increment
+
+    def give_up(self, spares: Spares) -> list[asyncio.Future[Any]]:
+        """Give a session's spares back, and return the futures of the controller's answers."""
+        answers = [self._give_back(spare) for spare in spares.by_storage.values()]
+        spares.by_storage.clear()
+        self._spares.pop(spares, None)
+        return [answer for answer in answers if answer is not None]
+
+    def _give_back(self, spare: _Spare) -> asyncio.Future[Any] | None:
+        left, spare.count, spare.used = spare.count, 0, 0
+        return self.give_back(spare.sequence, spare.next, left) if left else None
+
+    def _recall(self, sequence: Sequence) -> None:
+        for spares in self._spares:
+            if sequence.storage_id in spares.by_storage:
+                self._give_back(spares.by_storage[sequence.storage_id])
+
+    async def draw(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
+        """Many values for one statement: the first, and how many there are, which may be fewer. Raises: 2200H."""
+        self._recall(sequence)
+        return await self._ask(sequence, _Action.DRAW, 0, wanted)
+
+    def give_back(self, sequence: Sequence, first: int, values: int) -> asyncio.Future[Any] | None:
+        """See `Reserve.give_back`. Returns the future of the controller's answer, if that is another process."""
+        reserve = self._reserve_of(sequence)
+        if reserve is None:
+            return self._send(_Request(0, sequence, _Action.GIVE_BACK, first, values))
+        reserve.give_back(sequence, first, values)
+        return None
+
+    async def set(self, sequence: Sequence, value: int, *, called: bool) -> None:
+        """setval(): the next value is `value`, or the one after it when `called`. Not rolled back."""
+        self._recall(sequence)
+        await self._ask(sequence, _Action.SET, value, int(called))
+
+    async def position(self, sequence: Sequence) -> codec.Position:
+        """See `Reserve.position`."""
+        self._recall(sequence)
+        last, called = await self._ask(sequence, _Action.POSITION, 0, 0)
+        return codec.Position(last, bool(called))
+
+    async def place(self, storage_id: int, position: codec.Position) -> None:
+        """Write where a new storage begins."""
+        await update_position(self._coordinator, storage_id, lambda _: position)
+
+    # ---- the way to the controller ---------------------------------------------------------------
+
+    async def _ask(self, sequence: Sequence, action: _Action, value: int, values: int) -> tuple[int, int]:
+        request, reserve = _Request(0, sequence, action, value, values), self._reserve_of(sequence)
+        if reserve is not None:
+            async with reserve.busy:
+                answer = await _carry_out(reserve, request)
+            if self._reserve_of(sequence) is reserve:
+                return answer
+        return await self._send(request)
+
+    def _send(self, request: _Request) -> asyncio.Future[tuple[int, int]]:
+        assert self._peers is not None, "without a membership every sequence is answered here"
+        answer: asyncio.Future[tuple[int, int]] = asyncio.get_running_loop().create_future()
+        storage = request.sequence.storage_id
+        if storage not in self._queues:
+            self._queues[storage] = deque()
+            _ = self._peers.tasks.spawn(self._work_off(self._peers, storage))
+        self._queues[storage].append((request, answer))
+        return answer
+
+    async def _work_off(self, peers: Peers, storage: int) -> None:
+        queue = self._queues[storage]
+        while queue:
+            if queue[0][1].cancelled():
+                queue.popleft()
+                continue
+            head = queue[0][0]
+            together = list(takewhile(lambda entry: entry[0].action is _Action.DRAW, queue)) or [queue[0]]
+            total = sum(request.count for request, _ in together)
+            request = _Request(next(self._numbers), head.sequence, head.action, head.value, total)
+            try:
+                value, left = await peers.membership.to_controller(SEQUENCE, request)
+            except DatabaseError as error:
+                for _ in together:  # values that could not be given back are a gap
+                    _settle(queue.popleft()[1], (0, 0) if head.action is _Action.GIVE_BACK else copy(error))
+                continue
+            if head.action is not _Action.DRAW:
+                _settle(queue.popleft()[1], (value, left))
+                continue
+            while left:  # who gets nothing stays in the queue
+                request, answer = queue.popleft()
+                share = min(request.count, left)
+                _settle(answer, (value, share))
+                value, left = value + share * head.sequence.increment, left - share
+        del self._queues[storage]
+
+    # ---- the controller --------------------------------------------------------------------------
+
+    def _reserve_of(self, sequence: Sequence) -> Reserve | None:
+        """The reserve of a sequence whose values this process may hand out at this moment."""
+        store, reserves = self._store, self._temporary
+        if store is not None and not sequence.temporary_session:
+            term, reserves = store.services.authority.leased_term(), self._reserves
+            if not term:
+                return None
+            if term != self._term:  # another controller may have handed out later values
+                self._term = term
+                reserves.clear()
+        found = reserves.get(sequence.storage_id)
+        if found is None:
+            found = reserves[sequence.storage_id] = Reserve(self._coordinator)
+        return found
+
+    async def _on_request(self, sender: int, request: _Request) -> tuple[int, int]:
+        reserve = self._reserve_of(request.sequence)
+        if reserve is not None:
+            async with reserve.busy:
+                number, answer = reserve.answers.get(sender, (0, (0, 0)))
+                if number < request.number:
+                    answer = await _carry_out(reserve, request)
+                    reserve.answers[sender] = request.number, answer
+            if self._reserve_of(request.sequence) is reserve:
+                return answer
+        raise ConsensusError("this process is not the controller")
+
+
+async def _carry_out(reserve: Reserve, request: _Request) -> tuple[int, int]:
+    if request.action is _Action.DRAW:
+        return await reserve.draw(request.sequence, request.count)
+    if request.action is _Action.POSITION:
+        position = await reserve.position(request.sequence)
+        return position.last, int(position.called)
+    if request.action is _Action.SET:
+        await reserve.set(request.sequence, codec.Position(request.value, bool(request.count)))
+    else:
+        reserve.give_back(request.sequence, request.value, request.count)
+    return 0, 0
+
+
+def _settle(answer: asyncio.Future[tuple[int, int]], outcome: tuple[int, int] | DatabaseError) -> None:
+    if answer.cancelled():
+        return
+    if isinstance(outcome, DatabaseError):
+        answer.set_exception(outcome)
+    else:
+        answer.set_result(outcome)

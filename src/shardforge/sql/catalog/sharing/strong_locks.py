@@ -1,0 +1,184 @@
+"""The strong table locks of this process's transactions, which every process has to grant.
+
+A request draws a timestamp as its ticket, and stands in the table's queue of each process in the order of tickets. It
+takes the lock in all processes or in none: if one refuses, the others take their grants back and keep its place. So a
+request that waits holds nothing, two requests never hold a part each, and a holder can still go ahead of the queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING
+
+from shardforge.errors import DatabaseError, TransactionError
+from shardforge.ids import TxnId
+from shardforge.sql.catalog.sharing.notes import (
+    IN_FORCE,
+    POLL_SECONDS,
+    RELEASE,
+    REQUEST,
+    VERDICT,
+    Holder,
+    Request,
+    Standing,
+    Step,
+    Verdict,
+)
+from shardforge.sql.catalog.sharing.peers import Peers
+from shardforge.sql.catalog.tablelocks import STRONG, LockOwner, TableLockMode, Waiter
+
+if TYPE_CHECKING:
+    from shardforge.sql.catalog.store import CatalogStore
+
+
+class _Holding:
+    """The strong locks of one transaction."""
+
+    def __init__(self, owner: LockOwner, serial: int) -> None:
+        self.owner = owner
+        self.holder = Holder(
+            serial, owner.name if isinstance(owner.name, int) else None, owner.transaction, owner.began_us
+        )
+        self.tables: set[int] = set()
+        self.asking: asyncio.Task[None] | None = None
+
+    def held(self) -> dict[int, int]:
+        return {t: bits & STRONG for t, bits in self.owner.held.items() if bits & STRONG and t in self.tables}
+
+
+class StrongLocks:
+    """See `tablelocks.Everywhere`."""
+
+    def __init__(self, catalog: CatalogStore, peers: Peers) -> None:
+        self._catalog = catalog
+        self._locks = catalog.locks
+        self._peers = peers
+        self._numbers = count(1)
+        self._holdings: dict[LockOwner, _Holding] = {}
+        peers.membership.answer(IN_FORCE, self._on_newcomer)
+        peers.membership.answer(VERDICT, self._on_verdict)
+
+    async def acquire(
+        self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int, refusal: Exception | None
+    ) -> None:
+        """See `tablelocks.Everywhere`."""
+        if not self._peers.others:
+            before = owner.held.get(table, 0)
+            granted = False
+            try:
+                await self._locks.acquire_here(owner, table, mode, timeout_ms, refusal)
+                granted = not self._peers.others  # a process may have joined during the wait
+            finally:
+                if not granted:
+                    self._locks.release(owner, table, before)
+            if granted:
+                self._holding(owner, table)
+                return
+        if refusal is not None and self._locks.is_blocked(owner, table, mode):
+            raise refusal
+        # An owner that holds the table already would wait for itself behind the queue.
+        ticket = -(table in owner.held), await self._catalog.coordinator.oracle.next()
+        await self._wait(Waiter(owner, table, mode, ticket), timeout_ms, refusal)
+
+    async def outlast(self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int) -> None:
+        """See `tablelocks.Everywhere`."""
+        ticket = 0, await self._catalog.coordinator.oracle.next()
+        await self._wait(Waiter(owner, table, mode, ticket, outlasts=True), timeout_ms, None)
+        self.released(owner)
+
+    def _holding(self, owner: LockOwner, table: int) -> _Holding:
+        if owner not in self._holdings:
+            self._holdings[owner] = _Holding(owner, next(self._numbers))
+            owner.shared = True
+        self._holdings[owner].tables.add(table)
+        return self._holdings[owner]
+
+    async def _wait(self, waiter: Waiter, timeout_ms: int, refusal: Exception | None) -> None:
+        owner = waiter.owner
+        holding = self._holding(owner, waiter.table)
+        waiter.on_advance = partial(self._begin_asking, holding, waiter, refusal)
+        self._begin_asking(holding, waiter, refusal)
+        try:
+            with self._locks.waits.elsewhere(owner.transaction or TxnId(0)):
+                await self._locks.wait(waiter, timeout_ms)
+        except BaseException:
+            assert holding.asking is not None, "it was begun above"
+            holding.asking.cancel()
+            self.released(owner)
+            raise
+
+    def _begin_asking(self, holding: _Holding, waiter: Waiter, refusal: Exception | None) -> None:
+        if holding.asking is not None:
+            holding.asking.cancel()
+        holding.asking = self._peers.tasks.spawn(self._ask(holding, waiter, refusal))
+
+    async def _ask(self, holding: _Holding, waiter: Waiter, refusal: Exception | None) -> None:
+        """Go on until the waiter has its lock or its error."""
+        if waiter.owner.releasing is not None:  # a release that a request has overtaken would be ignored
+            await asyncio.wait({waiter.owner.releasing})
+        try:
+            if waiter.outlasts is not None:
+                await self._until_free(holding, waiter, Step.OUTLAST)
+                self._locks.take(waiter)
+                return
+            while not await self._take(holding, waiter):
+                if refusal is not None:
+                    raise refusal
+                await self._until_free(holding, waiter, Step.WAIT)
+        except DatabaseError as error:
+            waiter.fail(error)
+
+    async def _take(self, holding: _Holding, waiter: Waiter) -> bool:
+        """Take the lock in all processes, in this one last; False: one of them has refused."""
+        membership = self._peers.membership
+        while self._locks.is_free(waiter):
+            answers = await self._round(holding, waiter, Step.TAKE)
+            if not all(answers.values()):
+                break
+            await self._catalog.catch_up()  # earlier holders may have committed what has not been announced yet
+            if all(start in answers or start == membership.start for start in membership.roster):
+                return self._locks.take(waiter)
+        return False
+
+    async def _until_free(self, holding: _Holding, waiter: Waiter, step: Step) -> None:
+        while True:
+            answers = await self._round(holding, waiter, step)
+            if all(answers.values()) and await self._locks.until_free(waiter, POLL_SECONDS):
+                return
+
+    async def _round(self, holding: _Holding, waiter: Waiter, step: Step) -> dict[int, bool]:
+        assert waiter.ticket is not None, "it was drawn first"
+        number, position = next(self._numbers), self._catalog.position
+        request = Request(number, position, holding.holder, waiter.table, waiter.mode, waiter.ticket, step)
+        return await self._peers.ask(REQUEST, request)
+
+    def released(self, owner: LockOwner) -> None:
+        """See `tablelocks.Everywhere`."""
+        holding = self._holdings[owner]
+        if not holding.held():
+            del self._holdings[owner]
+            owner.shared = False
+        if self._peers.others:
+            standing = self._standing([holding] if owner.shared else [])
+            owner.releasing = self._peers.tasks.spawn(self._peers.tell(RELEASE, standing))
+
+    def _standing(self, detailed: list[_Holding]) -> Standing:
+        serials = [holding.holder.serial for holding in self._holdings.values()]
+        held = [(holding.holder, holding.held()) for holding in detailed]
+        return Standing(next(self._numbers), self._catalog.position, serials, held)
+
+    async def _on_newcomer(self, _start: int, _: None) -> Standing:
+        """The membership has the caller in its roster before it passes a call on."""
+        return self._standing(list(self._holdings.values()))
+
+    async def _on_verdict(self, _start: int, verdict: Verdict) -> None:
+        waiter = next((o.waiting_for for o, h in self._holdings.items() if h.holder.serial == verdict.serial), None)
+        if waiter is None or waiter.ticket is None or waiter.ticket[1] != verdict.ticket[1]:
+            return
+        if verdict.deadlock is not None:
+            detail, hint = verdict.deadlock
+            waiter.fail(TransactionError("deadlock detected", "40P01", detail=detail, hint=hint))
+        elif self._locks.advance(waiter, verdict.ticket):
+            waiter.on_advance()

@@ -1,0 +1,340 @@
+"""The processes of a machine share one columnar copy, which the first of them keeps.
+
+Another process translates its query itself. It sends DuckDB's SQL with its transaction's view, and fetches the result
+batch by batch. It has the whole result before it returns a row, so rows can answer after any failure.
+
+Every call is answered within `TURN_SECONDS`, and the caller asks again until the work is done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from contextlib import ExitStack, aclosing
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from msgspec import Struct
+
+from shardforge.config import ColumnsConfig
+from shardforge.errors import ConsensusError, NetworkError
+from shardforge.ids import NodeId, Timestamp
+from shardforge.ports import Clock
+from shardforge.shard.calls import NOTHING, Method
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.columnar.copy import RETRY_SECONDS, ColumnarCopy
+from shardforge.sql.columnar.database import RESULT_BYTES
+from shardforge.sql.columnar.layout import number_of
+from shardforge.sql.columnar.overlays import NotCopiedError, View, Viewer, logged
+from shardforge.sql.columnar.table_copy import definition_of
+from shardforge.sql.execute.spilling.spill import SpillSpace
+from shardforge.txn.membership import Membership
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+A = TypeVar("A")
+R = TypeVar("R")
+
+TURN_SECONDS = 1.0
+ABANDONED_SECONDS = 30.0
+"""A query ends when its process has not asked for it for so long."""
+MESSAGE_BYTES = 4 << 20
+"""A batch travels in pieces of this size. Rows answer a transaction whose own writes are larger."""
+
+log = logging.getLogger("shardforge.columns")
+
+TableName = tuple[int, str]
+"""A table's id, and the digest of its definition."""
+
+
+class Readiness(Struct, array_like=True):
+    """The state of a table in the copy."""
+
+    rows: int | None = None
+    """None: it cannot be read."""
+    filling: bool = False
+
+
+class Query(Struct, array_like=True):
+    """A translated query."""
+
+    tables: list[TableName]
+    view: View
+    sql: str
+
+
+class Piece(Struct, array_like=True):
+    """The next bytes of a result, in which each batch is an Arrow stream."""
+
+    data: bytes = b""
+    ends_batch: bool = False
+    done: bool = False
+    refusal: tuple[str, str] | None = None
+    """The arguments of a NotCopiedError."""
+
+
+PREPARE: Final = Method("columns.prepare", tuple[TableName, Timestamp | None], Readiness)
+FETCH: Final = Method("columns.fetch", tuple[int, int, Query | None], Piece)
+"""The numbers of the query and of this call for it. The first call brings the query."""
+CANCEL: Final = Method("columns.cancel", int, NOTHING)
+
+
+class _Running:
+    """A query of another process."""
+
+    def __init__(self, produce: Callable[[asyncio.Queue[Piece]], Coroutine[Any, Any, None]]) -> None:
+        self.pieces: asyncio.Queue[Piece] = asyncio.Queue(1)
+        self.task = asyncio.create_task(produce(self.pieces), name="columnar query")
+        self.calls = 0
+        self.timer: asyncio.TimerHandle | None = None
+
+
+class CopyService:
+    """The first process's side: it answers the others from its copy."""
+
+    def __init__(self, copy: ColumnarCopy, catalog: CatalogStore, membership: Membership) -> None:
+        self._copy = copy
+        self._catalog = catalog
+        self._membership = membership
+        self._running: dict[tuple[int, int], _Running] = {}
+
+    async def run(self) -> None:
+        """Answer until cancelled."""
+        self._membership.answer(PREPARE, self._prepare)
+        self._membership.answer(FETCH, self._fetch)
+        self._membership.answer(CANCEL, self._cancel)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            tasks = [running.task for running in self._running.values()]
+            for name in list(self._running):
+                self._end(name)
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _table(self, name: TableName) -> Table | None:
+        table = next((one for one in self._catalog.tables_by(name[0]) if definition_of(one) == name[1]), None)
+        if table is not None:
+            self._copy.asked(table)
+        return table
+
+    async def _prepare(self, _sender: int, wanted: tuple[TableName, Timestamp | None]) -> Readiness:
+        copy, table = self._copy, self._table(wanted[0])
+        if table is None or (task := copy.prepare(table, wanted[1])) is None:
+            return Readiness()
+        await asyncio.wait([task], timeout=TURN_SECONDS)
+        return Readiness(None if copy.backlog(table) is None else copy.rows_of(table), not task.done())
+
+    async def _fetch(self, sender: int, call: tuple[int, int, Query | None]) -> Piece:
+        number, calls, query = call
+        name = sender, number
+        if query is not None and name not in self._running:
+            self._running[name] = _Running(lambda pieces: self._produce(query, pieces))
+        running = self._running.get(name)
+        if running is None or running.calls != calls:
+            return Piece(refusal=("a result that is lost", ""))
+        running.calls += 1
+        if running.timer is not None:
+            running.timer.cancel()
+        running.timer = asyncio.get_running_loop().call_later(ABANDONED_SECONDS, self._end, name)
+        taking = asyncio.ensure_future(running.pieces.get())
+        try:
+            await asyncio.wait([taking, running.task], timeout=TURN_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            taking.cancel()
+        if taking.done():
+            return taking.result()
+        if not running.task.done() or running.task.cancelled() or not running.pieces.empty():
+            return Piece()
+        self._end(name)
+        running.task.result()  # a query that lacks memory fails for its client
+        return Piece(done=True)
+
+    async def _produce(self, query: Query, pieces: asyncio.Queue[Piece]) -> None:
+        import duckdb
+
+        async def view() -> View:
+            return query.view
+
+        try:
+            tables = [table for name in query.tables if (table := self._table(name)) is not None]
+            if len(tables) < len(query.tables):
+                raise NotCopiedError("a table that is defined anew")
+            async with aclosing(self._copy.answer(tables, view, query.sql, surely=True)) as batches:
+                async for batch in batches:
+                    data = _packed(batch)
+                    for at in range(0, len(data), MESSAGE_BYTES):
+                        await pieces.put(Piece(data[at : at + MESSAGE_BYTES], at + MESSAGE_BYTES >= len(data)))
+        except (duckdb.Error, NotCopiedError) as error:
+            await pieces.put(Piece(refusal=(str(error), getattr(error, "kind", "an error in DuckDB"))))
+
+    async def _cancel(self, sender: int, number: int) -> None:
+        self._end((sender, number))
+
+    def _end(self, name: tuple[int, int]) -> None:
+        running = self._running.pop(name, None)
+        if running is not None:
+            running.task.cancel()
+            if running.timer is not None:
+                running.timer.cancel()
+
+
+class SharedCopy:
+    """Another process's side. Its methods are those of `ColumnarCopy`, and it knows what the last answers said."""
+
+    def __init__(
+        self,
+        first: NodeId,
+        catalog: CatalogStore,
+        membership: Membership,
+        clock: Clock,
+        config: ColumnsConfig,
+        spill: SpillSpace,
+    ) -> None:
+        self.config = config
+        self.lacks_space = spill.lacks_space
+        self._first = first
+        self._catalog = catalog
+        self._membership = membership
+        self._clock = clock
+        self._spill = spill
+        self._ready: dict[int, tuple[Table, int]] = {}
+        """The tables that could be read, with their rows."""
+        self._retry_ns: dict[int, int] = {}
+        self._preparing: dict[int, asyncio.Task[None]] = {}
+        self._cancelling: dict[asyncio.Task[None], None] = {}
+        self._numbers = count()
+
+    async def close(self) -> None:
+        """Give up the calls that are under way."""
+        for task in (tasks := [*self._preparing.values(), *self._cancelling]):
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def asked(self, table: Table) -> None:
+        """The first process notes this with each call."""
+
+    def rows_of(self, table: Table) -> int:
+        """See `ColumnarCopy.rows_of`."""
+        found = self._ready.get(number_of(table))
+        return int(max(0, self._catalog.estimated_rows(table))) if found is None else found[1]
+
+    def may_have(self, table: Table) -> bool:
+        """Another process may have asked for any table."""
+        return True
+
+    def backlog(self, table: Table) -> int | None:
+        """None unless the table could be read when it was last asked for."""
+        found = self._ready.get(number_of(table))
+        return 0 if found and (found[0] is table or definition_of(found[0]) == definition_of(table)) else None
+
+    def prepare(self, table: Table, snapshot: Timestamp | None = None) -> asyncio.Task[None] | None:
+        """See `ColumnarCopy.prepare`."""
+        number, now = number_of(table), self._clock.monotonic_ns()
+        self._retry_ns = {one: at for one, at in self._retry_ns.items() if at > now}
+        if number not in self._preparing and number not in self._retry_ns and not table.temporary_session:
+            task = self._preparing[number] = asyncio.create_task(self._prepare(table, snapshot), name="columnar table")
+            task.add_done_callback(lambda _: self._preparing.pop(number))
+        return self._preparing.get(number)
+
+    async def _prepare(self, table: Table, snapshot: Timestamp | None) -> None:
+        found = Readiness(filling=True)
+        try:
+            while found.filling:
+                found = await self._call(PREPARE, (_name_of(table), snapshot))
+        except NotCopiedError as error:
+            log.debug("table %s was not copied to columns: %s", table.name, logged(error))
+        if found.rows is None:
+            self._retry_ns[number_of(table)] = self._clock.monotonic_ns() + int(RETRY_SECONDS * 1e9)
+        else:
+            self._ready = {
+                number: one for number, one in self._ready.items() if one[0] in self._catalog.tables_by(one[0].id)
+            }
+            self._ready[number_of(table)] = table, found.rows
+
+    async def answer(
+        self, tables: Sequence[Table], viewer: Viewer, sql: str, *, surely: bool = False
+    ) -> AsyncGenerator[pa.RecordBatch, None]:
+        """See `ColumnarCopy.answer`. The result is always complete first, because a process may be lost."""
+        query = Query([_name_of(table) for table in tables], await viewer(), sql)
+        own = (pair for writes in query.view.writes.values() for pair in writes.items())
+        if sum(len(key) + len(value or b"") for key, value in own) > MESSAGE_BYTES:
+            raise NotCopiedError("a transaction that has written much")
+        kept: deque[bytes] = deque()
+        size, file, spilled = 0, None, []
+        with ExitStack() as files:
+            try:
+                async with aclosing(self._fetched(query)) as batches:
+                    async for data in batches:
+                        size += len(data)
+                        if size <= RESULT_BYTES:
+                            kept.append(data)
+                        else:
+                            file = file or files.enter_context(self._spill.file())
+                            spilled.append(file.write(data))
+            except NotCopiedError:
+                for table in tables:
+                    self._ready.pop(number_of(table), None)
+                raise
+            while kept:
+                yield _unpacked(kept.popleft())
+            if file is not None:
+                for piece in spilled:
+                    yield _unpacked(file.read((piece,))[0])
+
+    async def _fetched(self, query: Query) -> AsyncGenerator[bytes, None]:
+        number, calls, piece = next(self._numbers), 0, Piece()
+        begun: list[bytes] = []
+        try:
+            while not piece.done:
+                piece = await self._call(FETCH, (number, calls, None if calls else query))
+                calls += 1
+                if piece.refusal is not None:
+                    raise NotCopiedError(*piece.refusal)
+                begun.append(piece.data)
+                if piece.ends_batch:
+                    yield b"".join(begun)
+                    begun = []
+        finally:
+            if not piece.done:
+                task = asyncio.create_task(self._cancel(number), name="columnar query")
+                self._cancelling[task] = None
+                task.add_done_callback(self._cancelling.pop)
+
+    async def _cancel(self, number: int) -> None:
+        try:
+            await self._call(CANCEL, number)
+        except NotCopiedError as error:
+            log.debug("a large query is left to end by itself: %s", logged(error))
+
+    async def _call(self, method: Method[A, R], argument: A) -> R:
+        reason = "the machine's first process does not answer"
+        starts = [start for start, node in self._membership.roster.items() if node == self._first]
+        if not starts:
+            raise NotCopiedError(reason)
+        try:
+            return await self._membership.call(starts[-1], method, argument)
+        except (ConsensusError, NetworkError) as error:
+            raise NotCopiedError(reason) from error
+
+
+def _name_of(table: Table) -> TableName:
+    return table.id, definition_of(table)
+
+
+def _packed(batch: pa.RecordBatch) -> bytes:
+    import pyarrow as pa
+
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, batch.schema) as stream:
+        stream.write_batch(batch)
+    return bytes(sink.getvalue())
+
+
+def _unpacked(data: bytes) -> pa.RecordBatch:
+    import pyarrow as pa
+
+    return pa.ipc.open_stream(data).read_next_batch()

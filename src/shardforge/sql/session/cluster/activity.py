@@ -1,0 +1,95 @@
+"""A process's part of pg_stat_activity, of the progress views, and of the counters of tables and databases."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from shardforge.scheduler.yielding import each
+from shardforge.shard.calls import NOTHING
+from shardforge.sql.catalog.progress import CopyProgress, IndexProgress
+from shardforge.sql.catalog.relations import Activity
+from shardforge.sql.functions.system.system_columns import transaction_number
+from shardforge.sql.session.cluster.survey import Question
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
+
+QUERY_CHARACTERS_MAX: Final = 64 * 1024
+"""Other processes see so much of a statement's text."""
+
+
+class Doing(NamedTuple):
+    """The sessions of one process, and the waits there of any process's transactions."""
+
+    sessions: list[tuple[Activity, int | None]]
+    """Each session with its transaction."""
+    waits: dict[int, str]
+    """The kind of lock that each transaction waits for."""
+
+
+class Progressing(NamedTuple):
+    """The long statements of one process, each with its session's process id and user."""
+
+    copies: list[tuple[int, str, CopyProgress]]
+    builds: list[tuple[int, str, IndexProgress]]
+
+
+class Counters(NamedTuple):
+    """The counters of one process."""
+
+    relations: dict[int, tuple[int, int, int, int, int]]
+    """They are by oid, as `Counts.values` gives them."""
+    committed: dict[str, int]
+    rolled_back: dict[str, int]
+
+
+def _activity(session: Process, characters_max: int | None) -> Activity:
+    began = number = None
+    if session.in_block or session.open_transaction is not None:
+        began = session.transaction_us - UNIX_EPOCH_TO_2000_US
+        number = session.number if session.numbered_us == began else transaction_number(began, session.process_id)
+    return Activity(
+        pid=session.process_id,
+        database=session.database,
+        user=session.user,
+        application_name=session.settings.show("application_name"),
+        client_addr=session.client or None,
+        client_port=None,
+        state=session.state,
+        query=session.query[:characters_max],
+        backend_start=session.started_us - UNIX_EPOCH_TO_2000_US,
+        xact_start=began,
+        query_start=session.statement_us - UNIX_EPOCH_TO_2000_US,
+        state_change=session.state_us - UNIX_EPOCH_TO_2000_US,
+        number=number,
+        ssl=session.settings.show("ssl") == "on",
+    )
+
+
+async def _doing(instance: Instance, asker: int) -> Doing:
+    limit = None if asker in instance.sessions else QUERY_CHARACTERS_MAX
+    return Doing(
+        [(_activity(one, limit), instance.transaction_of(pid)) for pid, one in each(list(instance.sessions.items()))],
+        {wait.txn: wait.kind for wait in instance.advisory.waits.numbered.values()},
+    )
+
+
+async def _progressing(instance: Instance, _: None) -> Progressing:
+    sessions = instance.sessions
+    found = [(pid, sessions[pid].user, one) for pid, one in instance.catalog.progress.items() if pid in sessions]
+    if instance.vectors is not None:
+        found += [(0, "", one) for one in instance.vectors.progress()]  # no session builds them
+    return Progressing(
+        [(pid, user, one) for pid, user, one in found if isinstance(one, CopyProgress)],
+        [(pid, user, one) for pid, user, one in found if isinstance(one, IndexProgress)],
+    )
+
+
+async def _counters(instance: Instance, _: None) -> Counters:
+    relations = {oid: counts.values() for oid, counts in each(list(instance.usage.counts.items()))}
+    return Counters(relations, instance.telemetry.committed_in, instance.telemetry.rolled_back_in)
+
+
+DOING: Final = Question("doing", int, Doing, _doing)
+PROGRESSING: Final = Question("progressing", NOTHING, Progressing, _progressing)
+COUNTERS: Final = Question("counters", NOTHING, Counters, _counters)
+QUESTIONS: Final = (DOING, PROGRESSING, COUNTERS)

@@ -1,0 +1,195 @@
+"""The controller's table of advisory locks, which lasts for one of its Raft terms.
+
+The holders' processes know what they hold, so nothing is stored. A new controller calls the roll, and each process
+reports its locks. From then on that process ignores earlier controllers.
+
+Invariant: no lock is granted before every process has reported or is dead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, TypeAlias
+
+import msgspec
+
+from shardforge.errors import ConsensusError, DatabaseError, QueryError
+from shardforge.ids import TxnId
+from shardforge.scheduler.yielding import ROWS, yield_now
+from shardforge.shard.leader.locks import LockStrength, LockTable
+from shardforge.shard.leader.waits import LockWaits
+
+LOCKS_MAX: Final = 1_000_000
+"""The most numbers that may be locked in the cluster."""
+
+Held: TypeAlias = dict[TxnId, dict[bytes, LockStrength]]
+"""The locks of a process's sessions. A session is its negated process id."""
+
+
+class _Message(msgspec.Struct, array_like=True, gc=False):
+    term: int
+
+
+class RollCall(_Message, tag=1):
+    """The controller asks a process for its locks."""
+
+
+class Hold(_Message, tag=2):
+    """A session holds a lock with this strength or not at all, and does not wait for it."""
+
+    session: TxnId
+    key: bytes
+    strength: LockStrength | None
+
+
+class Reported(_Message, tag=3):
+    """A process has named all its locks."""
+
+
+class Take(_Message, tag=4):
+    """A session asks for a lock."""
+
+    number: int
+    session: TxnId
+    key: bytes
+    strength: LockStrength
+    txn: TxnId | None
+    """The transaction that waits for it; None if the lock is only tried."""
+    began_us: int
+
+
+class Taken(_Message, tag=5):
+    """The answer to `Take`."""
+
+    number: int
+    granted: bool
+    error: tuple[str, str, str, str] | None = None
+    """The message, SQLSTATE, detail and hint."""
+
+
+Message: TypeAlias = RollCall | Hold | Reported | Take | Taken
+
+
+def note(held: Held, session: TxnId, key: bytes, strength: LockStrength | None) -> None:
+    """Write down how a session holds a lock."""
+    locks = held.setdefault(session, {})
+    if strength is not None:
+        locks[key] = strength
+        return
+    locks.pop(key, None)
+    if not locks:
+        del held[session]
+
+
+class AdvisoryTable:
+    """The advisory locks of all processes."""
+
+    def __init__(self, term: int, own: int, waits: LockWaits, send: Callable[[int, Message], None]) -> None:
+        """`own` is the start number of this process."""
+        self.term = term
+        self.locks = LockTable(in_turn=True)
+        self.grants = False
+        self._own = own
+        self._waits = waits
+        self._send = send
+        self._held: dict[int, Held] = {}
+        """The processes that were called, with the locks that are freed when they die."""
+        self._unreported: set[int] = set()
+        self._early: dict[tuple[int, TxnId, bytes], Take] = {}
+        """The requests that came during the roll call, by process, session and key."""
+        self._waiting: dict[tuple[int, TxnId, bytes], Callable[[], None]] = {}
+        """The function that withdraws each queued request."""
+
+    def call_roll(self, starts: Sequence[int]) -> None:
+        """Ask the processes that were not asked yet. `starts` are all that are alive."""
+        new = [start for start in starts if start not in self._held]
+        self._unreported = {*self._unreported, *new}.intersection(starts)
+        for start in new:
+            self._held[start] = {}
+            self._send(start, RollCall(self.term))
+        self._begin_granting()
+
+    async def free_dead(self, starts: Sequence[int]) -> None:
+        """Free the locks of all processes but these."""
+        for start, session, key in [*self._early, *self._waiting]:
+            if start not in starts:
+                self._withdraw(start, session, key)
+        dead = [self._held.pop(start) for start in list(self._held) if start not in starts]
+        locks = ((session, key) for held in dead for session, keys in held.items() for key in keys)
+        for count, (session, key) in enumerate(locks, 1):
+            self.locks.release(key, session)
+            if not count % ROWS:
+                await yield_now()
+
+    def close(self) -> None:
+        """Grant and answer nothing more. Those who wait ask the next controller."""
+        self.grants = False
+        self._waits.lose(self.locks, ConsensusError("another process is the controller"))
+
+    def acquire(self, session: TxnId, key: bytes, strength: LockStrength) -> bool:
+        """Grant a lock, if that needs no waiting. Raises: 53200."""
+        if len(self.locks) >= LOCKS_MAX and self.locks.holds(key, session) is None:
+            raise QueryError("out of shared memory", "53200", detail="Too many advisory locks are held.")
+        return self.locks.acquire(key, session, strength)
+
+    def receive(self, start: int, message: Hold | Reported | Take) -> None:
+        """Carry out a process's message."""
+        if message.term != self.term or start not in self._held:
+            return
+        if isinstance(message, Hold):
+            self._hold(start, message.session, message.key, message.strength)
+        elif isinstance(message, Reported):
+            self._unreported.discard(start)
+            self._begin_granting()
+        elif self.grants:
+            self._take(start, message)
+        else:
+            self._early[start, message.session, message.key] = message
+
+    def _begin_granting(self) -> None:
+        if not self._unreported:
+            self.grants = True
+            early, self._early = self._early, {}
+            for (start, _, _), request in early.items():
+                self._take(start, request)
+
+    def _hold(self, start: int, session: TxnId, key: bytes, strength: LockStrength | None) -> None:
+        self._withdraw(start, session, key)
+        if strength is None:
+            self.locks.release(key, session)
+        elif self.locks.acquire(key, session, strength):
+            self.locks.downgrade(key, session, strength)
+        if start != self._own:
+            note(self._held[start], session, key, strength)
+
+    def _withdraw(self, start: int, session: TxnId, key: bytes) -> None:
+        self._early.pop((start, session, key), None)
+        withdraw = self._waiting.pop((start, session, key), None)
+        if withdraw is not None:
+            withdraw()
+
+    def _take(self, start: int, request: Take) -> None:
+        session, key, strength, txn = request.session, request.key, request.strength, request.txn
+        answer = partial(self._answer, start, request)
+        try:
+            granted = self.acquire(session, key, strength)
+        except DatabaseError as error:
+            answer(error)
+            return
+        if granted:
+            answer(None)
+        elif txn is None:
+            self._send(start, Taken(self.term, request.number, granted=False))
+        else:
+            withdraw = self._waits.enqueue(self.locks, key, session, strength, txn, request.began_us, answer)
+            if self._waits.of(txn):  # or a deadlock has ended the wait already
+                self._waiting[start, session, key] = withdraw
+
+    def _answer(self, start: int, request: Take, error: DatabaseError | None) -> None:
+        self._waiting.pop((start, request.session, request.key), None)
+        if error is None and start != self._own:
+            note(self._held[start], request.session, request.key, request.strength)
+        if self.grants:
+            fields = None if error is None else (error.message, error.sqlstate, error.detail, error.hint)
+            self._send(start, Taken(self.term, request.number, error is None, fields))

@@ -1,0 +1,120 @@
+"""Other sessions of the cluster, as a session counts, interrupts and examines them."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from shardforge.ids import TxnId
+from shardforge.sql.session.cluster.survey import Question
+from shardforge.sql.session.instance import Instance
+
+ENDING_SECONDS: Final = 1.0
+"""A process waits so long for sessions to end before it answers that they use a database."""
+
+
+class Backends:
+    """The sessions of all processes, by their process ids."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+
+    async def identify(self, process_id: int) -> tuple[str, int] | None:
+        """A session's user and the start of its last statement; None if there is no such session."""
+        found = await _IDENTITY.ask_home(self._instance, process_id, process_id)
+        return found[0] if found else None
+
+    async def interrupt(self, process_id: int, identity: tuple[str, int], *, terminate: bool) -> bool:
+        """Cancel the statement that `identify` has seen, or end its session. False if there is no such session."""
+        return bool(await _INTERRUPT.ask_home(self._instance, process_id, (process_id, *identity, terminate)))
+
+    async def blocking(self, process_id: int) -> list[int]:
+        """The sessions that one waits for: they hold a lock that it wants, or have asked for it before.
+
+        A deadlock is broken first, so that nobody sees one, just as on a single node.
+        """
+        instance = self._instance
+        txn = await _WAITER.ask_home(instance, process_id, process_id)
+        blockers = [one for found in await _BLOCKERS.ask_all(instance, txn) for one in found] if txn else []
+        if not txn or not blockers:
+            return []
+        if await _SEARCH.ask_home(instance, process_id, txn):
+            return await self.blocking(process_id)
+        owners = {txn: pid for found in await _OWNERS.ask_all(instance, blockers) for txn, pid in found.items()}
+        return sorted({-one if one < 0 else owners.get(one, 0) for one in blockers})  # 0: no session is left
+
+    async def count_of(self, user: str) -> int:
+        """How many sessions a role has."""
+        return sum(await _OF_ROLE.ask_all(self._instance, user))
+
+    async def using(self, database: str, but: int, seconds: float) -> int:
+        """How many sessions but one use a database, and go on doing so for some seconds."""
+        loop = asyncio.get_running_loop()
+        end = loop.time() + seconds
+        while True:
+            patience = min(end - loop.time(), ENDING_SECONDS)
+            left = sum(await _OF_DATABASE.ask_all(self._instance, (database, but, patience)))
+            if not left or loop.time() >= end:
+                return left
+
+
+async def _identity(instance: Instance, process_id: int) -> list[tuple[str, int]]:
+    session = instance.sessions.get(process_id)
+    return [] if session is None else [(session.user, session.statement_us)]
+
+
+async def _interrupt(instance: Instance, order: tuple[int, str, int, bool]) -> bool:
+    process_id, user, statement_us, terminate = order
+    session = instance.sessions.get(process_id)
+    if session is None or session.user != user:
+        return False
+    if not terminate and session.statement_us != statement_us:  # a late message must not cancel a later statement
+        return True
+    return instance.interrupt_session(session, terminate)
+
+
+async def _waiter(instance: Instance, process_id: int) -> int:
+    """The session's transaction if it may wait for a lock, or else 0."""
+    txn, search = instance.transaction_of(process_id), instance.deadlocks
+    if txn is None:
+        return 0
+    return txn if instance.advisory.waits.of(txn) or (search is not None and search.places_of(txn)) else 0
+
+
+async def _blockers(instance: Instance, txn: int) -> list[int]:
+    return [blocker for wait in instance.advisory.waits.of(TxnId(txn)) for blocker in wait.blockers(True)]
+
+
+async def _search(instance: Instance, txn: int) -> bool:
+    return instance.deadlocks is not None and await instance.deadlocks.search([TxnId(txn)])
+
+
+async def _owners(instance: Instance, txns: list[int]) -> dict[int, int]:
+    owners = instance.transaction_owners()
+    return {txn: owners[txn] for txn in txns if txn in owners}
+
+
+async def _of_role(instance: Instance, user: str) -> int:
+    return sum(session.user == user for session in instance.sessions.values())
+
+
+async def _of_database(instance: Instance, question: tuple[str, int, float]) -> int:
+    database, but, seconds = question
+    loop = asyncio.get_running_loop()
+    end = loop.time() + seconds
+    while True:
+        left = sum(pid != but and session.database == database for pid, session in instance.sessions.items())
+        if not left or loop.time() >= end:
+            return left
+        await instance.session_ended(end - loop.time())
+
+
+_IDENTITY: Final = Question("identity", int, list[tuple[str, int]], _identity)
+_INTERRUPT: Final = Question("interrupt", tuple[int, str, int, bool], bool, _interrupt)
+_WAITER: Final = Question("waiter", int, int, _waiter)
+_BLOCKERS: Final = Question("blockers", int, list[int], _blockers)
+_SEARCH: Final = Question("search", int, bool, _search)
+_OWNERS: Final = Question("owners", list[int], dict[int, int], _owners)
+_OF_ROLE: Final = Question("of_role", str, int, _of_role)
+_OF_DATABASE: Final = Question("of_database", tuple[str, int, float], int, _of_database)
+QUESTIONS: Final = (_IDENTITY, _INTERRUPT, _WAITER, _BLOCKERS, _SEARCH, _OWNERS, _OF_ROLE, _OF_DATABASE)

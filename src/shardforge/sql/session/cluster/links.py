@@ -1,0 +1,134 @@
+"""Messages from one process to another that arrive in order and once, unless one of the two dies.
+
+A link has one numbered batch under way, and repeats it until it is answered. The receiver skips the numbers that it has
+had. So those who use links need no rules for messages that are lost, late or repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Final, Generic, TypeVar
+
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.calls import Method
+from shardforge.txn.membership import Membership
+
+M = TypeVar("M")
+
+BATCH_SECONDS: Final = 0.5
+"""A batch is sent again if it has no answer after so long."""
+PAUSE_SECONDS_MIN: Final = 0.01
+PAUSE_SECONDS_MAX: Final = 0.2
+
+
+class _Link(Generic[M]):
+    def __init__(self) -> None:
+        self.batches: deque[tuple[list[M], asyncio.Future[None]]] = deque()
+        self.filling = False
+        """Whether the last batch has not been sent yet."""
+        self.sent = self.received = 0
+        self.task: asyncio.Task[None] | None = None
+
+    def close(self) -> None:
+        if self.task is not None:
+            self.task.cancel()
+        while self.batches:
+            self.batches.popleft()[1].set_result(None)
+
+
+class Links(Generic[M]):
+    """The links of one process to all processes of the roster, itself included."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        method: Method[tuple[int, list[M]], None],
+        batch_max: int,
+        receive: Callable[[int, M], None],
+    ) -> None:
+        """`receive` gets each message with the start number of its sender."""
+        self._membership = membership
+        self._method = method
+        self._batch_max = batch_max
+        self._receive = receive
+        self._links: dict[int, _Link[M]] = {}
+        self._follow_roster()
+        membership.listeners.append(self._follow_roster)
+        membership.answer(method, self._on_batch)
+
+    def send(self, start: int, message: M) -> None:
+        """Send a message. For this process that is a function call, unless earlier messages are queued."""
+        if start == self._membership.start and self.delivery(start) is None:
+            self._receive(start, message)
+        else:
+            self.queue(start, (message,))
+
+    def queue(self, start: int, messages: Iterable[M]) -> None:
+        """Send messages from the next turn of the loop on. A dead process gets none."""
+        link = self._links.get(start)
+        if link is None:
+            return
+        for message in messages:
+            if not link.filling or len(link.batches[-1][0]) >= self._batch_max:
+                link.batches.append(([], asyncio.get_running_loop().create_future()))
+                link.filling = True
+            link.batches[-1][0].append(message)
+        if link.task is None:
+            link.task = asyncio.create_task(self._carry(start, link), name=self._method.name)
+
+    def delivery(self, start: int) -> asyncio.Future[None] | None:
+        """A future that is done when a process has all messages so far, or is dead; None if that is so already.
+
+        Others share it, so wait for it with `asyncio.wait`, which does not cancel it.
+        """
+        link = self._links.get(start)
+        return link.batches[-1][1] if link is not None and link.batches else None
+
+    def give_up(self, start: int) -> None:
+        """Drop the messages to a process that needs no more."""
+        self._links[start].close()
+
+    async def close(self) -> None:
+        """Send and accept nothing more."""
+        self._membership.listeners.remove(self._follow_roster)
+        links, self._links = self._links.values(), {}
+        for link in links:
+            link.close()
+        await asyncio.gather(*[link.task for link in links if link.task is not None], return_exceptions=True)
+
+    def _follow_roster(self) -> None:
+        before = self._links
+        self._links = {start: before.pop(start) if start in before else _Link() for start in self._membership.roster}
+        for link in before.values():
+            link.close()
+
+    async def _carry(self, start: int, link: _Link[M]) -> None:
+        pause = PAUSE_SECONDS_MIN
+        while link.batches:
+            link.filling &= len(link.batches) > 1
+            try:
+                await self._membership.call(start, self._method, (link.sent + 1, link.batches[0][0]))
+            except DatabaseError:
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, PAUSE_SECONDS_MAX)
+                continue
+            link.sent, pause = link.sent + 1, PAUSE_SECONDS_MIN
+            link.batches.popleft()[1].set_result(None)
+            if start == self._membership.start:
+                await yield_now()
+        link.task = None
+
+    async def _on_batch(self, sender: int, batch: tuple[int, list[M]]) -> None:
+        if self._links and sender not in self._links:
+            await self._membership.refresh()
+        link = self._links.get(sender)
+        if link is None:
+            raise ConsensusError("one of the two processes has left the cluster")
+        number, messages = batch
+        if number > link.received:
+            link.received = number
+            for message in messages:
+                self._receive(sender, message)

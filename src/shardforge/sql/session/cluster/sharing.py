@@ -1,0 +1,25 @@
+"""Joins the sessions of one process to those of the others."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from shardforge.sql.session.cluster import activity, backends, lock_view
+from shardforge.sql.session.cluster.advisory_client import AdvisoryClient
+from shardforge.sql.session.cluster.notifications import ClusterChannels
+from shardforge.sql.session.instance import Instance
+from shardforge.txn.deadlock import DeadlockSearch
+from shardforge.txn.store import Store
+
+
+def share(instance: Instance, store: Store) -> None:
+    """Call this before the instance's first session. It lasts until the instance ends."""
+    membership = instance.membership = store.membership
+    instance.channels = ClusterChannels(membership)
+    instance.advisory = AdvisoryClient(store)
+    instance.advisory.waits.transaction_of = instance.transaction_of
+    instance.deadlocks = DeadlockSearch(store.coordinator, membership)
+    instance.spawn(instance.deadlocks.run())
+    store.while_controller(partial(instance.advisory.control, store))
+    for question in (*activity.QUESTIONS, *backends.QUESTIONS, lock_view.LOCKS):
+        question.serve(instance, membership)

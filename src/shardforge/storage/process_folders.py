@@ -1,0 +1,91 @@
+"""The folders of a machine's further processes: `process_2`, `process_3` ... inside its data directory.
+
+Each is a data directory of its own (`layout.py`), and may hold the only replica of a shard.
+Invariant: `retire` never deletes a replica.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+import shutil
+from pathlib import Path
+from typing import Final
+
+from shardforge.errors import StorageError
+from shardforge.storage.files import OsFiles, failure
+from shardforge.storage.layout import DataDirectory
+
+_NAME: Final = re.compile(r"process_([2-9]|[1-9][0-9]+)")
+
+
+def number_of(folder: Path) -> int:
+    """The number of the process that a data directory belongs to."""
+    found = _NAME.fullmatch(folder.name)
+    return int(found[1]) if found and (folder.parent / "cluster" / "cluster.toml").exists() else 1
+
+
+def machine_directory(folder: Path) -> Path:
+    """The data directory of the whole machine, from that of any of its processes."""
+    return folder if number_of(folder) == 1 else folder.parent
+
+
+def further_folders(path: Path) -> dict[int, Path]:
+    """The folders of those further processes that have joined a cluster, by their numbers. Raises StorageError."""
+    try:
+        found = {number_of(folder): folder for folder in path.glob("process_*")}
+        return {
+            number: folder
+            for number, folder in sorted(found.items())
+            if number > 1 and (holds_replicas(folder) or (folder / "cluster" / "cluster.toml").exists())
+        }
+    except OSError as error:
+        raise failure(error, f'use data directory "{path}"') from error
+
+
+def holds_replicas(folder: Path) -> bool:
+    """Whether a data directory has the folder of any shard."""
+    return any((folder / "shards").glob("shard_*[0-9]"))
+
+
+def is_foreign(folder: Path) -> bool:
+    """Whether a further folder is from before `shardforge recover` gave its machine a new cluster.
+
+    Raises: StorageError.
+    """
+    own, first = DataDirectory.known(folder), DataDirectory.known(folder.parent)
+    return own is not None and first is not None and own.cluster_id != first.cluster_id
+
+
+def require_whole(path: Path) -> None:
+    """Raise StorageError 55000 if a single node would see only a part of this data directory."""
+    if names := [folder.name for folder in further_folders(path).values() if holds_replicas(folder)]:
+        raise StorageError(
+            f'data directory "{path}" is shared by several processes: there are shards in {", ".join(names)}',
+            "55000",
+            hint=f"Run `shardforge start --data-dir {path} --processes 1` until these folders are gone.",
+        )
+
+
+def retire(folder: Path) -> Path | None:
+    """Take the folder of a node that is no member out of use; its new name if it is kept. Raises OSError."""
+    if not holds_replicas(folder):
+        remove(folder)
+        return None
+    kept = next(name for count in itertools.count(1) if not (name := folder.with_suffix(f".left{count}")).exists())
+    _rename(folder, kept)
+    return kept
+
+
+def remove(folder: Path) -> None:
+    """Delete a folder. It loses its name first, so that no process starts on a part of it. Raises OSError."""
+    removed = folder.with_suffix(".removed")
+    shutil.rmtree(removed, ignore_errors=True)  # a crash may have left it
+    _rename(folder, removed)
+    shutil.rmtree(removed)
+
+
+def _rename(folder: Path, name: Path) -> None:
+    files = OsFiles()
+    files.rename(folder, name)
+    files.sync_folder(folder.parent)

@@ -1,0 +1,70 @@
+"""A process removes the records of its commits once no intent refers to them (rule R5).
+
+It does so for many at once, so that a commit costs no message and no entry for it. The leaders remove what a process
+leaves when it ends (`shard.leader.orphans`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import TxnId
+from shardforge.shard.access import Access, Shard
+from shardforge.shard.leader.messages import ForgetRecords
+from shardforge.shard.leader.orphans import marked_in
+from shardforge.shard.waiting import Signal
+
+SECONDS: Final = 10.0
+RECORDS_MAX: Final = 2_000
+"""So many records are removed without waiting for their time."""
+RECORDS_A_CALL: Final = 500
+
+
+class SpentRecords:
+    """The records of one process's transactions that have ended."""
+
+    def __init__(self, access: Access) -> None:
+        self._access = access
+        self._anchors: dict[TxnId, bytes] = {}
+        self._shards: dict[Shard, None] = {}
+        """Where these transactions may still have intents."""
+        self._due = Signal()
+
+    def add(self, txn: TxnId, anchor: bytes, shards: Iterable[Shard]) -> None:
+        """A transaction has a record, and has had intents in these shards."""
+        self._anchors[txn] = anchor
+        self._shards.update(dict.fromkeys(shards))
+        if not len(self._anchors) % RECORDS_MAX:
+            self._due.send()
+
+    async def run(self) -> None:
+        """Remove records until cancelled."""
+        while True:
+            await self._due.wait(SECONDS)
+            with suppress(DatabaseError):  # they stay for the next round
+                await self.remove()
+
+    async def remove(self) -> None:
+        """Remove those that can go now. Raises 57P03."""
+        anchors, shards = self._anchors, self._shards
+        self._anchors, self._shards = {}, {}
+        try:
+            marked = await marked_in(self._access, [shard.descriptor.span.bounds for shard in shards])
+            homes: dict[Shard, list[tuple[TxnId, bytes]]] = {}
+            for txn, anchor in anchors.items():
+                if txn not in marked:
+                    homes.setdefault(self._access.router.shard_of(anchor), []).append((txn, anchor))
+            for shard, records in homes.items():
+                for first in range(0, len(records), RECORDS_A_CALL):
+                    some = records[first : first + RECORDS_A_CALL]
+                    await shard.ask(ForgetRecords(some))
+                    for txn, _ in some:
+                        del anchors[txn]
+        finally:
+            if anchors:
+                self._anchors.update(anchors)
+                spans = [shard.descriptor.span.bounds for shard in shards]
+                self._shards.update({part[0]: None for span in spans for part in self._access.router.shards_of(*span)})

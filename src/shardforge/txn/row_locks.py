@@ -1,0 +1,228 @@
+"""A transaction's locks at the leaders of its shards: taking them, giving them back, and knowing where they are.
+
+Many rows of a remote shard are locked by one message, *ahead* of their turn. They are given back before the transaction
+waits for another row, or two statements that lock the same rows in the same order could deadlock.
+Invariant: a lock is noted only while its handle is not retired, so a roll call hears of all that count (rule R6).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeAlias
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.descriptor import Span
+from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder
+from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.leader.messages import LockFree, LockRow, MovedError, Patience, Unlock
+from shardforge.shard.router import Router
+from shardforge.storage.damage import DamageError
+from shardforge.storage.newest_cache import ABSENT, Entry
+from shardforge.txn.rows import HeldLock
+
+if TYPE_CHECKING:
+    from shardforge.txn.coordinator import Coordinator
+    from shardforge.txn.transaction import Transaction
+
+Returned: TypeAlias = list[tuple[bytes, LockStrength | None]]
+
+
+class RowLocks:
+    """One transaction's."""
+
+    def __init__(self, coordinator: Coordinator, txn: TxnId) -> None:
+        self.held: KeyTable[HeldLock] = KeyTable()
+        self.shards: dict[Shard, Timestamp] = {}
+        """The shards that know of the transaction, each with the roll call of its oldest lock there, or INFINITY."""
+        self.abandoned = False
+        """Whether a call was given up, and may yet arrive."""
+        self._coordinator = coordinator
+        self._txn = txn
+        self._step = 0
+        self._ahead: dict[bytes, tuple[Shard, Entry | None]] | None = None
+        """Rows that are locked and not noted yet, with their versions; None for one that another holds."""
+        self._returned: dict[Shard, Returned] | None = None
+        """What is to be given back."""
+
+    # ---- where it is known -----------------------------------------------------------------------
+
+    def enter(self, transaction: Transaction, shard: Shard, roll: Timestamp = INFINITY) -> None:
+        """A shard is about to hear of the transaction, or has granted it something under a roll call."""
+        known = self.shards.get(shard)
+        if known is None or roll < known:
+            self.shards[shard] = roll
+            self._coordinator.live[self._txn] = transaction
+
+    def present(self) -> dict[Shard, Timestamp]:
+        """`shards`, in which retired handles have given way to those of their keys."""
+        for shard in self.shards:
+            if shard.retired:
+                self.shards = followed(self._coordinator.router, self.shards)
+                break
+        return self.shards
+
+    def roll_in(self, span: Span) -> Timestamp:
+        """The roll call of its oldest lock in a span."""
+        rolls = [roll for shard, roll in self.shards.items() if shard.descriptor.span.overlaps(span.start, span.end)]
+        return min(rolls, default=INFINITY)
+
+    def next_step(self) -> int:
+        """The number of its next call."""
+        self._step += 1
+        return self._step
+
+    # ---- taking ----------------------------------------------------------------------------------
+
+    def holder_at(self, transaction: Transaction, shard: Shard) -> Holder | None:
+        """Its holder at a leader in this process that can lock for it without a call."""
+        leader = shard.leader
+        if leader is None or not leader.open or self._returned:
+            return None
+        self.enter(transaction, shard, leader.roll)
+        holder = leader.holder(self._txn)
+        holder.step = self.next_step()
+        return holder
+
+    async def take(
+        self, transaction: Transaction, key: bytes, strength: LockStrength, wait: Patience
+    ) -> tuple[bool, Entry]:
+        """Ask for one row: whether it is locked, and its version. The caller notes it before anybody else runs."""
+        if wait is not Patience.NEVER:
+            self.drop_ahead()
+        elif self._ahead is not None and key in self._ahead and self._ahead.pop(key)[1] is None:
+            return False, ABSENT
+        while True:
+            shard = self._coordinator.router.shard_of(key)
+            if self._returned:
+                await self._return_to(shard)
+            self.enter(transaction, shard)
+            timeout_ms, granted = transaction.lock_timeout_ms, None
+            call = LockRow(self._txn, self.next_step(), key, strength, wait, timeout_ms, transaction.began_us)
+            transaction.waits_at = shard.node
+            try:
+                granted = await shard.ask(call)
+            except MovedError:
+                granted = None
+            except BaseException:
+                self._give_up(shard, (key,))
+                raise
+            finally:
+                transaction.waits_at = NodeId(0)
+            if granted is not None and not shard.retired:
+                row: tuple[bool, Entry] = granted.rows[0]
+                if row[0]:
+                    self.enter(transaction, shard, granted.roll)
+                return row
+
+    def _give_up(self, shard: Shard, keys: Sequence[bytes]) -> None:
+        """A call has failed or was cancelled. The leader may have granted it all the same."""
+        self.abandoned |= shard.leader is None
+        for key in keys:
+            self.restore(key)
+
+    async def take_ahead(self, transaction: Transaction, keys: Sequence[bytes], strength: LockStrength) -> None:
+        """Lock those of the rows that remote leaders give at once, with one message for each shard."""
+        self.drop_ahead()
+        wanted: dict[Shard, list[bytes]] = {}
+        for key in keys:
+            wanted.setdefault(self._coordinator.router.shard_of(key), []).append(key)
+        for shard in [shard for shard in wanted if shard.leader is not None]:
+            del wanted[shard]
+        for shard in wanted:
+            self.enter(transaction, shard)
+            if self._returned:
+                await self._return_to(shard)
+        step = self.next_step()
+        try:
+            answers = await ask_all(
+                [(shard, LockFree(self._txn, step, some, strength)) for shard, some in wanted.items()]
+            )
+        except BaseException:
+            for shard, some in wanted.items():
+                self._give_up(shard, some)
+            raise
+        self._ahead = ahead = {}
+        for (shard, some), granted in zip(wanted.items(), answers, strict=True):
+            if granted is not None and not shard.retired:
+                self.enter(transaction, shard, granted.roll)
+                for key, row in zip(some, granted.rows, strict=True):
+                    if row is not None:
+                        ahead[key] = shard, row[1] if row[0] else None
+
+    @property
+    def has_ahead(self) -> bool:
+        """Whether the answers of `take_ahead` still count."""
+        return self._ahead is not None
+
+    def from_ahead(self, key: bytes) -> Entry | None:
+        """The version of a row that is locked ahead, which the caller notes now."""
+        ahead = self._ahead
+        if ahead is None or key not in ahead or ahead[key][1] is None:
+            return None
+        shard, newest = ahead.pop(key)
+        return None if shard.retired else newest
+
+    def drop_ahead(self) -> None:
+        """Give back what is locked ahead."""
+        ahead, self._ahead = self._ahead, None
+        if ahead:
+            for key, (shard, newest) in ahead.items():
+                if newest is not None and not shard.retired:
+                    self.restore(key)
+
+    # ---- giving back -----------------------------------------------------------------------------
+
+    def restore(self, key: bytes) -> None:
+        """Have the leader hold a row no stronger than `held` says. A remote one hears of that in a moment."""
+        held, shard = self.held.get(key), self._coordinator.router.shard_of(key)
+        kept, leader = None if held is None else held.strength, shard.leader
+        if leader is not None and leader.open and not self._returned:
+            holder = leader.holders.get(self._txn)
+            if holder is not None:
+                leader.give_back(holder, key, kept)
+            return
+        if not self._returned:
+            self._returned = {}
+            _ = self._coordinator.tasks.spawn(self.returned())
+        self._returned.setdefault(shard, []).append((key, kept))
+
+    async def returned(self) -> None:
+        """Send what is to be given back. A lock whose message fails stays until the transaction ends."""
+        while self._returned:
+            await self._return_to(next(iter(self._returned)))
+
+    async def _return_to(self, shard: Shard) -> None:
+        while self._returned and shard in self._returned:
+            rows = self._returned.pop(shard)
+            if len(rows) > LOCKS_A_TURN:
+                self._returned[shard], rows = rows[LOCKS_A_TURN:], rows[:LOCKS_A_TURN]
+            with suppress(DatabaseError):  # a later leader has not been told of them anyway
+                await shard.ask(Unlock(self._txn, self.next_step(), rows))
+
+    def close(self) -> None:
+        """The transaction is over, and `Finish` gives everything back."""
+        self._returned = self._ahead = None
+
+
+def fetch_here(router: Router[Shard], keys: Sequence[bytes]) -> None:
+    """Have the newest versions of many keys at hand, in the shards that are led here."""
+    wanted: dict[Shard, list[bytes]] = {}
+    for key in keys:
+        wanted.setdefault(router.shard_of(key), []).append(key)
+    for shard, some in wanted.items():
+        if shard.leader is not None:
+            with suppress(DamageError):  # the call for that key alone waits for the repair
+                shard.leader.fetch(some)
+
+
+def followed(router: Router[Shard], rolls: dict[Shard, Timestamp]) -> dict[Shard, Timestamp]:
+    """The present handles of the keys of these, each with the oldest roll call of those that it overlaps."""
+    found: dict[Shard, Timestamp] = {}
+    for old, roll in rolls.items():
+        for shard, _, _ in router.shards_of(old.descriptor.span.start, old.descriptor.span.end):
+            found[shard] = min(roll, found.get(shard, roll))
+    return found

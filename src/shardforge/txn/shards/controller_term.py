@@ -1,0 +1,67 @@
+"""Reads and writes the controller's rows, so that a former controller changes nothing behind its successor's back.
+
+Any process can commit in the meta shard, also one that has just ceased to lead it. So each transaction here locks one
+common key, and then makes sure that this node still leads. The successor's first read waits for that lock. If the lock
+was lost with the change of leaders, the commit is refused (rule R4).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shardforge.errors import ConsensusError
+from shardforge.keys import meta_key, prefix_end
+from shardforge.ports import Clock
+from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
+from shardforge.txn.internal import transact
+from shardforge.txn.store import Store
+
+LOCK = meta_key("controller")
+LEASE_SECONDS = 0.02
+"""How often a leader without a lease looks whether it has one again, or has stepped down."""
+
+
+class ControllerTerm:
+    """One Raft term in which this node leads the meta shard. All methods raise DatabaseError."""
+
+    def __init__(self, store: Store, clock: Clock) -> None:
+        self.number = store.controls
+        self._store = store
+        self._clock = clock
+
+    async def read(self, prefix: bytes) -> list[bytes]:
+        """The values of the rows whose keys begin so."""
+
+        async def scan(transaction: Transaction) -> list[bytes]:
+            return [value async for rows in transaction.scan(prefix, prefix_end(prefix)) for _, value in rows]
+
+        await self.write({})
+        return await transact(self._store.coordinator, scan)
+
+    async def write(self, rows: Mapping[bytes, bytes | None]) -> None:
+        """Write rows, or delete them (None), all or none."""
+
+        async def put(transaction: Transaction) -> None:
+            await transaction.lock([LOCK, *rows], LockStrength.UPDATE, WaitPolicy.BLOCK)
+            await self._confirm()
+            for key, value in rows.items():
+                if value is None:
+                    transaction.delete(key)
+                else:
+                    transaction.put(key, value)
+
+        await transact(self._store.coordinator, put)
+
+    async def attempt(self) -> int:
+        """A number above those of all earlier splits and merges, and below those of all later controllers."""
+        number = await self._store.oracle.next()
+        await self._confirm()
+        return number
+
+    async def _confirm(self) -> None:
+        store = self._store
+        while self.number and store.controls == self.number:
+            if store.services.authority.leased_term() == self.number:
+                return
+            await self._clock.sleep(LEASE_SECONDS)
+        raise ConsensusError(f"node {store.host.node} is not the controller any more", hint="Try again.")

@@ -1,0 +1,227 @@
+"""Builds that each lack one rule of the commit protocol, and the scene in which a client notices it.
+
+Each scene passes on the real build, and fails its own assertion on the broken one: an internal error does not count.
+Where several checks keep one rule, the broken build lacks them all.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from shardforge.raft.state import Raft
+from shardforge.shard.access import Shard
+from shardforge.shard.application import Application
+from shardforge.shard.files import MemoryFiles
+from shardforge.shard.leader import commits, endings, locking, rollcall, validation
+from shardforge.shard.leader.inbox import Inbox
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import Patience
+from shardforge.shard.leader.orphans import Orphans
+from shardforge.shard.leader.service import Leaders
+from shardforge.shard.ledger import Ledger
+from shardforge.shard.oracle import client
+from shardforge.shard.replica import Replica
+from shardforge.shard.split import Division
+from shardforge.sql.execute.constraints.referring_rows import ReferringRows
+from shardforge.storage.memory import MemoryEngine
+from shardforge.txn.commit import CommitProcess
+from shardforge.txn.records import SpentRecords
+from shardforge.txn.row_locks import RowLocks
+from shardforge.txn.transaction import Transaction
+from tests.sim import commit_scenes as scenes
+from tests.sim.mutation import mutated
+
+COMMIT, FORK = Transaction.commit, MemoryFiles.fork
+MARKS = "if None in await ask_all(marks):"
+DRAWN = "oracle.try_next() or await oracle.next()"
+WITHOUT_A_MARK = "leader.pending.commits.get(txn)", "leader.pending.commits.get(txn) or PendingCommit(txn, 0, [])"
+NO_ROSTER = "start in self.oracle.members and ", ""
+
+
+async def _commit_if_unchanged(transaction: Transaction) -> None:
+    locks = transaction.row_locks
+    before, locks.shards = locks.shards, {}
+    for key, held in list(locks.held.items()):
+        _, (version, _) = await locks.take(transaction, key, held.strength, Patience.ALWAYS)
+        if version != held.version:
+            locks.shards.update(before)
+    await COMMIT(transaction)
+
+
+async def _count_in_memory(leader: Leader, starts: list[int], roll: int) -> None:
+    leader.replica.ledger = leader.replica.ledger.joined(Ledger(missed=dict.fromkeys(starts, roll)))
+
+
+def _fork_without_records(files: MemoryFiles, division: Division, engine: MemoryEngine) -> Any:
+    return FORK(files, division, MemoryEngine({key: value for key, value in engine.pairs.items() if key[:1] != b"c"}))
+
+
+MUTANTS: dict[str, tuple[Any, ...]] = {
+    "readers ignore marks": (
+        scenes.a_scan_meets_an_intent,
+        patch.object(PendingCommit, "hides_from", lambda *_: False),
+    ),
+    "newest reads do not wait": (
+        scenes.a_read_without_a_timestamp_meets_an_intent,
+        mutated(Leader.newest_now, "key in self.pending.by_key or ", ""),
+    ),
+    "newest timestamps are forgotten": (
+        scenes.a_short_scan_at_the_leader_follows_a_commit,
+        mutated(endings.announce, "leader.oracle.hear(commit.timestamp)", "pass"),
+    ),
+    "timestamps are closed too early": (
+        scenes.a_follower_is_read_beside_an_intent,
+        mutated(Leader.closed_below, "self.pending.commits.values()", "()"),
+    ),
+    "timestamps asked for earlier": (
+        scenes.a_reader_comes_while_a_timestamp_is_on_its_way,
+        patch.object(client, "UNDER_WAY_MAX", 1),
+        mutated(
+            client.Oracle._fetch, "zip(waiters, numbers, strict=True)", "zip(waiters + self._waiting, 9 * numbers)"
+        ),
+    ),
+    "reads before the log is applied": (
+        scenes.a_new_leader_has_yet_to_apply_a_commit,
+        mutated(
+            Replica._role_changed, "self._changed()", "self.led_term = self.term * self.is_leader; self._changed()"
+        ),
+        mutated(Raft.lease_until_us, " or not self.committed_in_term", ""),
+        mutated(rollcall._take_office, "if await leader.ordered(", "if False and ("),
+    ),
+    "time before marks": (
+        scenes.a_snapshot_begins_before_the_intents,
+        mutated(CommitProcess._mark, DRAWN, "drawn", MARKS, f"drawn = {DRAWN}\n        {MARKS}"),
+    ),
+    "the deciding shard marked last": (
+        scenes.a_snapshot_begins_before_the_anchor_is_marked,
+        mutated(CommitProcess._mark, "(marks)", "(marks[1:])", DRAWN, f"({DRAWN}, await ask_all(marks[:1]))[0]"),
+    ),
+    "marks are renewed": (
+        scenes.a_copy_of_a_mark_comes_after_the_timestamp,
+        mutated(
+            commits._mark, "if commit is None:", "if commit: commit.floor = leader.oracle.last\n    if not commit:"
+        ),
+    ),
+    "commits without marks go on": (
+        scenes.a_reader_takes_the_marks_of_a_silent_process,
+        mutated(Orphans._ask, "roll = await leader.oracle.next()", "return leader.pending.clear()"),
+        mutated(commits._decide, *WITHOUT_A_MARK),
+    ),
+    "any term accepted": (
+        scenes.a_commit_comes_again_to_a_later_tenure,
+        mutated(Inbox._on_call, "leader.tenure != tenure", "False"),
+    ),
+    "checks before time": (
+        scenes.a_row_that_was_read_changes_before_the_timestamp,
+        mutated(
+            CommitProcess._attempt,
+            "self._prepared = True",
+            "self._prepared = await self._check(checks, rolls, INFINITY)",
+        ),
+    ),
+    "absent rows are not checked": (
+        scenes.two_insert_what_the_other_has_found_absent,
+        mutated(validation._key_changed, "return since <", "return leader.version_now(key, since)[1] and since <"),
+    ),
+    "locked rows not checked": (
+        scenes.a_child_loses_its_lock_on_a_parent_in_another_shard,
+        mutated(CommitProcess._checks, "if key not in values", "if False"),
+    ),
+    "locks without writes not checked": (
+        scenes.a_transaction_without_writes_loses_its_lock,
+        mutated(Transaction.commit, "checked=bool(self.locks)", "checked=False"),
+    ),
+    "children looked for in the snapshot": (
+        scenes.a_child_is_newer_than_the_snapshot_of_a_delete,
+        mutated(ReferringRows._newest, "run.transaction = reader", "pass"),
+    ),
+    "lost locks not checked": (
+        scenes.a_writer_loses_its_lock,
+        mutated(validation.check_locks, "not leader.stands(txn, roll)", "False"),
+    ),
+    "locks checked too early": (
+        scenes.a_lock_is_lost_while_the_leader_draws_the_timestamp,
+        mutated(commits._decide, "leader.check_holder(", "(", "check_locks(", "(", *WITHOUT_A_MARK),
+    ),
+    "lost locks taken again": (
+        scenes.a_parent_gets_a_child_while_its_delete_has_no_lock,
+        patch.object(Transaction, "commit", _commit_if_unchanged),
+    ),
+    "stronger locks forget the weaker": (
+        scenes.a_lost_lock_is_made_stronger,
+        mutated(RowLocks.enter, "self.shards.get(", "self.present().get(", "roll < known", "roll < INFINITY"),
+    ),
+    "older locks accepted": (
+        scenes.a_lost_lock_is_claimed_at_the_next_leader,
+        mutated(rollcall._take_office, "Miss(Timestamp(0), (), ())", "Miss(0, (), list(replica.ledger.missed))"),
+    ),
+    "roll calls are not logged": (
+        scenes.a_lost_lock_is_claimed_at_the_next_leader,
+        patch.object(rollcall, "count_missed", _count_in_memory),
+    ),
+    "late locks accepted": (
+        scenes.a_grant_comes_after_the_next_roll_call,
+        mutated(Shard.retire, "settle(sent, MOVED)", "pass"),
+        mutated(RowLocks.take, " and not shard.retired", ""),
+    ),
+    # A lock has no number of its own: its transaction numbers the calls that take and return it.
+    "locks have no number": (
+        scenes.a_lock_is_given_back_late_and_was_taken_again,
+        mutated(locking._at_step, "step < holder.step", "False"),
+    ),
+    "late calls are served": (
+        scenes.a_commit_comes_again_to_the_same_tenure,
+        mutated(Leader.holder, "self.late.get(txn)", "False"),
+    ),
+    "refusals are believed": (
+        scenes.a_commit_loses_its_answer_and_then_its_locks,
+        mutated(CommitProcess._decide, "  decided = None", "  return None"),
+    ),
+    "no record of aborts": (
+        scenes.a_decision_comes_after_its_intents_were_dropped,
+        mutated(commits.inquire, "outcome = await leader.ordered(AbortRecord(txn, anchor))", "return Decided(0)"),
+    ),
+    "the record moves": (
+        scenes.a_process_dies_after_its_second_attempt,
+        mutated(CommitProcess._parts, "self._anchor or ", "", "[1][0][0]", "[1][-1 if self._anchor else 0][0]"),
+    ),
+    "records go at once": (
+        scenes.records_are_removed_beside_an_intent,
+        mutated(SpentRecords.remove, "txn not in marked", "True"),
+    ),
+    "records do not follow their row": (
+        scenes.a_split_moves_the_anchor_of_an_intent,
+        patch.object(MemoryFiles, "fork", _fork_without_records),
+    ),
+    # A split waits for no commit. It ends the tenure, and the log refuses keys of another shard.
+    "a split during commits": (
+        scenes.a_decision_comes_right_behind_a_split,
+        mutated(Leaders.reshape, "replica.id in self.led", "False"),
+        patch.object(Application, "_holds", lambda *_: True),
+    ),
+    "a dead process still heard": (
+        scenes.a_commit_arrives_after_its_process_has_died,
+        mutated(Leaders._takes, "start_of(call.txn) in self.oracle.members", "True"),
+        mutated(Leader.stands, *NO_ROSTER),
+    ),
+    "waiting calls of the dead go on": (
+        scenes.a_commit_waits_for_its_timestamp_while_its_process_dies,
+        mutated(Leader.stands, *NO_ROSTER),
+    ),
+}
+"""The scene and the changes of each. Those of DDL, newcomers and advisory locks are beside their subjects' scenes."""
+
+
+@pytest.mark.parametrize("scene", list(dict.fromkeys(scene for scene, *_ in MUTANTS.values())))
+def test_clients_see_nothing_wrong(scene: scenes.Scene) -> None:
+    scenes.play(scene)
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.interpreted
+def test_a_build_without_the_rule_is_noticed(name: str) -> None:
+    scenes.assert_fails(*MUTANTS[name])

@@ -1,0 +1,98 @@
+"""Sequences and hidden row numbers with clients on every node, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+
+from shardforge.sql.catalog.sharing.sequence_service import SEQUENCE
+from tests.sim.scenes import run_scene
+from tests.sim.test_ddl import as_scene, clients_with_table
+
+NEXT = "SELECT nextval('s')"
+
+
+async def clients_with_sequence(cluster, options=""):
+    clients = [await cluster.session(node) for node in (1, 2, 3)]
+    await clients[2].run(f"CREATE SEQUENCE s {options}")
+    return clients
+
+
+def requests_of(cluster):
+    sent = []
+    cluster.hold(SEQUENCE, when=sent.append)
+    return sent
+
+
+@as_scene
+async def test_values_grow_over_all_nodes_and_controllers(cluster):
+    clients = await clients_with_sequence(cluster)
+    values = [await client.value(NEXT) for client in clients * 12]
+    assert values == list(range(1, 37))
+    for controller in (2, 1):
+        await cluster.lead(0, controller)
+        values += [await client.value(NEXT) for client in clients]
+    cluster.cut(1)
+    values += [await client.value(NEXT) for client in clients[1:]]
+    deposed = asyncio.create_task(clients[0].value(NEXT))
+    await asyncio.sleep(0.05)
+    cluster.heal()
+    values.append(await deposed)
+    assert values == sorted(set(values))
+
+
+@as_scene
+async def test_many_rows_take_few_messages_and_leave_no_gap(cluster):
+    one, two, three = await clients_with_sequence(cluster)
+    await one.run("CREATE TABLE t (id int DEFAULT nextval('s'), n int)")
+    sent = requests_of(cluster)
+    await two.run("INSERT INTO t (n) SELECT generate_series(1, 100)")
+    assert len(sent) == 1
+    assert await three.value("SELECT max(nextval('s')) FROM generate_series(1, 900)") == 1000
+    assert len(sent) < 20
+    assert await two.value("SELECT last_value FROM s") == 1000
+    await two.run("BEGIN", "SELECT nextval('s') FROM generate_series(1, 5)", "SELECT setval('s', 2000)")
+    assert [await one.value(NEXT), await two.value(NEXT)] == [2001, 2002]
+
+
+@as_scene
+async def test_sessions_share_a_request_up_to_the_last_value(cluster):
+    await clients_with_sequence(cluster, "MAXVALUE 8")
+    clients, sent = [await cluster.session(2) for _ in range(10)], requests_of(cluster)
+    assert sorted(await asyncio.gather(*[client.start(NEXT) for client in clients])) == ["2200H"] * 2 + ["ok"] * 8
+    assert len(sent) <= 3
+
+
+@as_scene
+async def test_a_repeated_request_counts_once(cluster):
+    one, two, _ = await clients_with_sequence(cluster)
+    cluster.hold(SEQUENCE, answers=True)
+    assert await two.value(NEXT) == 1
+    late = cluster.hold(SEQUENCE)
+    await two.run("SELECT setval('s', 10)")
+    assert await one.value(NEXT) == 11
+    late.release()
+    await asyncio.sleep(0.1)
+    assert await one.value(NEXT) == 12
+
+
+def test_a_row_without_a_key_goes_where_its_transaction_writes():
+    async def scene(cluster):
+        one, _, _ = await clients_with_table(cluster)
+        await one.run("CREATE TABLE history (n int)")
+
+        async def shards_written(node, key, rows):
+            client = await cluster.session(node)
+            await client.run("BEGIN", f"INSERT INTO t VALUES ({key})", *[f"INSERT INTO history {rows}"] * 3)
+            session = cluster[node].instance.sessions[await client.value("SELECT pg_backend_pid()")]
+            found = {cluster[node].store.router.shard_of(key).id for key in session.open_transaction.writes.values}
+            await client.run("COMMIT")
+            return found
+
+        for shard in (1, 2, 3):
+            keys = cluster.ids_in(shard)
+            assert await shards_written(shard, keys.pop(), "VALUES (1)") == {shard}
+            assert await shards_written(shard, keys.pop(), "VALUES (1), (2)") == {shard}
+        assert await shards_written(2, keys.pop(), "SELECT generate_series(1, 100)") == {1, 2, 3, 4}
+        assert await one.value("SELECT count(*) FROM history") == 327
+
+    run_scene(scene, shards=4)

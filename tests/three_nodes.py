@@ -1,0 +1,64 @@
+"""Three nodes in the test's process, over a network that it can cut."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+
+from shardforge.ids import NodeId
+from shardforge.node import Founding, Node
+from tests.fabric import Fabric
+from tests.inprocess import MEMORY
+
+FAST = replace(
+    MEMORY,
+    raft=replace(MEMORY.raft, election_timeout_ms=150, heartbeat_interval_ms=30),
+    sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=3),
+)
+
+
+async def until(holds: Callable[[], object]) -> None:
+    async with asyncio.timeout(10):
+        while not holds():  # noqa: ASYNC110 - a condition over several nodes
+            await asyncio.sleep(0.005)
+
+
+class Three:
+    """Three nodes that share a fabric."""
+
+    def __init__(self) -> None:
+        self.fabric = Fabric()
+        self.nodes: dict[int, Node] = {}
+
+    async def start(self) -> None:
+        for number in (1, 2, 3):
+            config = replace(FAST, cluster=replace(FAST.cluster, node_id=number))
+            network = self.fabric.network(NodeId(number))
+            self.nodes[number] = Node(config, founding=Founding("", {1: "", 2: "", 3: ""}, network=network))
+        await asyncio.gather(*(node.start() for node in self.nodes.values()))
+        await until(lambda: all(node.instance for node in self.nodes.values()))
+
+    async def serving(self, *, other_than: int = 0) -> Node:
+        """The controller, once it looks after the cluster."""
+
+        def found() -> list[Node]:
+            return [node for node in self.nodes.values() if node.id != other_than and node.controller is not None]
+
+        await until(found)
+        return found()[0]
+
+    async def stop(self) -> None:
+        await asyncio.gather(*(node.stop() for node in self.nodes.values()))
+
+
+def on_three(test: Callable[[Three], Awaitable[None]]) -> None:
+    async def body() -> None:
+        three = Three()
+        await three.start()
+        try:
+            await test(three)
+        finally:
+            await three.stop()
+
+    asyncio.run(body())

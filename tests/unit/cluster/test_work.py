@@ -1,0 +1,142 @@
+"""Work is spread evenly, leaders go to their users, and a shard is split when that relieves a busy process."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from shardforge.cluster.placement import ShardState, View
+from shardforge.cluster.plan import History
+from shardforge.cluster.usage import USER_SECONDS, ProcessUse, ShardUse, Usage
+from shardforge.cluster.work import overloaded
+from shardforge.ids import NodeId, ShardId
+from tests.property.placement_model import Model
+from tests.unit.cluster.test_placement import moved, nodes, planned, shard, transfers, view
+
+META = shard(1, 2, 3, number=0, mib=0)
+
+
+def busy(*shares: float) -> View:
+    """A node for each share of time."""
+    seen = view(*range(1, len(shares) + 1), localities={})
+    seen.use = {NodeId(node): ProcessUse(share, share) for node, share in enumerate(shares, start=1)}
+    return seen
+
+
+def crammed(machines: int, processes: int, shards: int, load: float) -> Model:
+    """Tiny shards, all on the first machines and led by the controller, with the default time of rest."""
+    model = Model(Random(1), machines * processes, shards + 1, moves_max=4, factor=min(3, machines))
+    model.history = History()
+    for node, member in model.members.items():
+        first = NodeId((node - 1) % machines + 1)
+        model.members[node] = replace(member, locality="", machine=None if first == node else first)
+    model.shards = {n: one._replace(size_bytes=1000, load=load if n else 0) for n, one in model.shards.items()}
+    return model
+
+
+@pytest.mark.parametrize("load", [0, 500])
+@pytest.mark.parametrize(("machines", "processes", "shards"), [(8, 1, 16), (16, 1, 32), (1, 4, 16), (3, 2, 12)])
+def test_tiny_shards_are_spread_and_then_stay(machines: int, processes: int, shards: int, load: int) -> None:
+    model = crammed(machines, processes, shards, load)
+    model.run(200)
+    data = [one for one in model.shards.values() if one.id]
+    due = shards // (machines * processes)
+    led, held = Counter(one.leader for one in data), Counter(n for one in data for n in one.members.voters)
+    assert all(due <= led[node] <= due + 1 for node in model.able()[1:]), led
+    assert led[NodeId(1)] <= due, "the controller has work of its own"
+    assert max(held.values()) <= due * model.factor + 1, held
+    assert all(model.view().settled(one) for one in data), "no machine has two replicas of a shard"
+    calm, steps = model.shards, model.score.moves + model.score.transfers
+    for _ in range(70):
+        model.shards = {n: one._replace(load=calm[n].load) for n, one in model.shards.items()}
+        model.tremble(0.03)
+        model.round()
+    assert model.score.moves + model.score.transfers - steps <= 1
+
+
+def test_leaders_are_passed_along_where_two_nodes_share_no_shard() -> None:
+    homes = [(1, 2, 3), (1, 2, 3), (2, 3, 4), (3, 1, 2)]
+    shards = [shard(*voters, number=number) for number, voters in enumerate(homes, start=1)]
+    assert transfers(view(1, 2, 3, 4), *shards) == [(1, 1, 2), (3, 2, 4)]
+
+
+def test_occupied_shards_and_unwell_replicas_are_left_out() -> None:
+    shards = [shard(1, 2, 3, number=number) for number in (1, 2)]
+    assert transfers(view(1, 2, 3), *(one._replace(occupied=True) for one in shards)) == []
+    assert transfers(view(1, 2, 3), *(one._replace(shunned=nodes(2)) for one in shards)) == [(1, 1, 3)]
+
+
+def test_a_transfer_is_repeated_if_it_failed_and_not_undone_if_it_succeeded() -> None:
+    history, seen = History(), view(1, 2, 3)
+    assert planned(seen, [META, shard(2, 1, 3)], history).transfers == [(1, 2, 1)]
+    assert planned(seen, [META, shard(2, 1, 3)], history, 1).transfers == []
+    assert planned(seen, [META, shard(2, 1, 3)], history, 3).transfers == [(1, 2, 1)]
+    crowd = [META, shard(1, 2, 3), shard(1, 2, 3, number=2)]
+    assert planned(seen, crowd, history, 4).transfers == [(1, 1, 3)]
+
+
+def test_the_only_data_shard_follows_the_controller() -> None:
+    assert planned(busy(0, 0, 0, 0), [META, shard(2, 3, 4)], History()).moves == [moved(3, 1)]
+    assert planned(busy(1, 0, 0, 0), [META, shard(1, 2, 3, load=9000)], History()) == ({}, [], [])
+
+
+def test_large_shards_move_for_their_load_only_while_a_process_is_busy() -> None:
+    hot = [shard(1, 2, 3, number=number, mib=400, load=900) for number in range(1, 7)]
+    cold = [shard(4, 5, 6, number=number, mib=400) for number in range(7, 13)]
+    assert planned(busy(0.3, 0.3, 0.3, 0, 0, 0), hot + cold, History()).moves == []
+    moves = planned(busy(0.9, 0.9, 0.9, 0, 0, 0), hot + cold, History()).moves
+    assert [move.shard < 7 and move.target > 3 for move in moves] == [True, True]
+
+
+def test_a_leader_goes_to_its_user_and_stays_while_that_has_time() -> None:
+    used = shard(1, 2, 3, load=500)._replace(user=NodeId(2))
+    assert transfers(busy(0.5, 0.3, 0), used) == [(1, 1, 2)]
+    assert transfers(busy(0.3, 0.5, 0), used) == transfers(busy(0.9, 0.8, 0), used) == []
+    gathered = [used._replace(id=ShardId(number), leader=NodeId(2)) for number in (1, 2)]
+    assert transfers(busy(0, 0.6, 0), *gathered) == []
+    assert transfers(busy(0, 0.9, 0), *gathered) == [(1, 2, 1)]
+
+
+def test_a_user_has_sent_most_requests_without_a_break() -> None:
+    usage, one = Usage(0), ShardId(1)
+
+    def user(periods: float, use: ShardUse | None) -> NodeId | None:
+        usage.note({}, {one: use}, periods * USER_SECONDS)
+        return usage.user(one)
+
+    much, little = ShardUse(500, 0, NodeId(2)), ShardUse(5, 0, NodeId(2))
+    assert [user(1, much), user(1.9, much), user(2, much)] == [None, None, 2]
+    assert user(2.1, None) == 2, "a new leader has measured nothing yet"
+    assert usage.shards[one].rate == pytest.approx(500)
+    assert [user(3, little), user(3.5, much), user(5, much._replace(sender=NodeId(3)))] == [None] * 3
+
+
+def split(seen: View, *shards: ShardState, most: int = 2500) -> list[int]:
+    return [one.id for one in overloaded(seen, [META, *shards], most)]
+
+
+def test_the_only_shard_is_split_when_its_leader_is_busy_and_others_can_help() -> None:
+    hot = shard(1, 2, 3, load=9000)
+    assert split(busy(0.8, 0.4, 0.4), hot) == [1]
+    assert split(busy(0.6, 0.2, 0.2), hot) == []
+    assert split(busy(0.9, 0.9, 0.9), hot) == [], "nobody has time"
+    assert split(busy(0.9, 0, 0), hot._replace(load=10)) == [], "it is busy with something else"
+    assert split(busy(0.9, 0, 0), hot._replace(own_share=1.0)) == [], "its own clients keep it busy"
+    assert split(busy(0.8, 0.4, 0.4), hot, most=0) == []
+
+
+def test_splits_end_when_shards_are_fine_enough() -> None:
+    def even(count: int, load: int) -> list[ShardState]:
+        return [shard(1, 2, 3, number=number + 1, load=load) for number in range(count)]
+
+    assert len(split(busy(0.9, *[0.3] * 7), *even(8, 900))) == 8
+    assert split(busy(0.9, *[0.3] * 7), *even(16, 900)) == []
+    assert len(split(busy(0, 0, 0), *even(16, 2600))) == 16, "max_shard_load"
+
+
+def test_nothing_is_split_where_no_other_process_can_lead() -> None:
+    assert split(busy(1), shard(1, load=9000), shard(1, number=2)) == []
+    assert split(busy(1, 0), shard(1, learners=(2,), load=9000), shard(1, learners=(2,), number=2)) == []

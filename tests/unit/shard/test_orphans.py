@@ -1,0 +1,93 @@
+"""What a crash left half done is finished; no record goes before all of its intents are resolved (rule R5)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+
+from shardforge.adapters.clock import SystemClock
+from shardforge.config import Config
+from shardforge.ids import Timestamp, TxnId
+from shardforge.shard.command import CommitRecord, Outcome, Prepare, Resolve, record_of
+from shardforge.shard.leader import resolution
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import Close
+from shardforge.shard.leader.orphans import Orphans
+from shardforge.txn.store import Store, open_store
+from tests.asynchronous import given_by
+from tests.inline import Inline
+
+CONFIG = replace(Config(), sharding=replace(Config().sharding, strategy="hash", initial_shard_count=2))
+ANCHOR = b"h\x00\x00a"
+FAR = [b"h\x00\x3f%04d" % number for number in range(50)]
+TXN = TxnId(99)
+
+
+def on_store(test: Callable[[Store], Awaitable[None]]) -> None:
+    async def run() -> None:
+        store = await open_store(None, CONFIG, SystemClock(), Inline())
+        try:
+            await asyncio.wait_for(test(store), 5)
+        finally:
+            await store.close()
+
+    asyncio.run(run())
+
+
+async def orphan(store: Store, *, committed: bool) -> tuple[Leader, Leader]:
+    """Its process died before the end of its commit: the leaders of the anchor's shard, and of the other one."""
+    home, far = store.router.shard_of(ANCHOR).leader, store.router.shard_of(FAR[0]).leader
+    assert home is not far
+    await far.log(Prepare(TXN, 0, store.oracle.last, far.term, ANCHOR, [(key, b"x") for key in FAR]))
+    if committed:
+        await home.log(CommitRecord(TXN, await store.oracle.next(), home.term, ANCHOR, (), [(ANCHOR, b"x")]))
+    return home, far
+
+
+async def resolved_by_the_next_tenure(store: Store, far: Leader) -> None:
+    store.services.leaders.renew(far)
+    await store.access.ask_at(FAR[0], Close(await store.oracle.next(), wait=True))
+
+
+def test_an_orphan_is_resolved_piece_by_piece(monkeypatch) -> None:
+    monkeypatch.setattr(resolution, "KEYS_A_STEP", 20)
+    sizes: list[int] = []
+
+    def counted(txn, timestamp, keys) -> Resolve:
+        sizes.append(len(keys))
+        return Resolve(txn, timestamp, keys)
+
+    async def test(store: Store) -> None:
+        _, far = await orphan(store, committed=True)
+        monkeypatch.setattr(resolution, "Resolve", counted)
+        await resolved_by_the_next_tenure(store, far)
+        assert sizes == [20, 20, 10]
+        assert [await store.coordinator.read_latest(key) for key in FAR] == [b"x"] * len(FAR)
+
+    on_store(test)
+
+
+@given_by(on_store)
+async def test_intents_without_a_record_abort_for_good(store: Store) -> None:
+    home, far = await orphan(store, committed=False)
+    await resolved_by_the_next_tenure(store, far)
+    assert await store.coordinator.read_latest(FAR[0]) is None
+    late = CommitRecord(TXN, await store.oracle.next(), home.term, ANCHOR, (), [(ANCHOR, b"x")])
+    assert await home.ordered(late) is Outcome.REFUSED
+
+
+@given_by(on_store)
+async def test_the_record_stays_while_a_shard_has_intents(store: Store) -> None:
+    home, far = await orphan(store, committed=True)
+    assert far.pending.add(PendingCommit(TXN, Timestamp(0), FAR))
+    far.pending.commits[TXN].ending = True  # so this tenure leaves it alone
+    assert not await Orphans(home).sweep_records()
+    await store.host.drain()
+    assert record_of(home.engine, ANCHOR, TXN) is not None
+    await resolved_by_the_next_tenure(store, far)
+    assert await Orphans(home).sweep_records()
+    await store.host.drain()
+    assert record_of(home.engine, ANCHOR, TXN) is None
+    assert await store.coordinator.read_latest(FAR[0]) == b"x"
