@@ -149,6 +149,7 @@ def test_a_state_comes_with_every_change_since() -> None:
 
 def test_a_page_comes_in_time_where_nothing_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "LOOK_BYTES", 5000)
+    monkeypatch.setattr(history, "PAIRS_A_TURN", 100)
 
     async def scenario(node: Node, store: Store) -> None:
         session = session_of(node)

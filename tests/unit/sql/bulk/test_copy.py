@@ -117,12 +117,8 @@ async def test_a_rollback_leaves_nothing(small: list[str]) -> None:
         assert await run(session, "SELECT * FROM t") == [(1, "old", 1)]
         assert node.instance is not None
         await Purger(node.instance.catalog, node.instance.store).purge()
-        stored = [
-            pair
-            for shard in node.instance.store.coordinator.router.shards
-            for pair in shard.replica.engine.scan(b"vr", b"vs")
-        ]
-        assert len(stored) == 1
+        engines = [replica.engine for replica in node.instance.store.host.replicas]
+        assert len([pair for engine in engines for pair in engine.scan(b"vr", b"vs")]) == 1
 
 
 @pytest.mark.parametrize(
