@@ -31,7 +31,11 @@ WRITES_MAX = 10_000
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
-    settings = {"SHARDFORGE_CLUSTER_PROCESSES": "2", "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "3"}
+    settings = {
+        "SHARDFORGE_CLUSTER_PROCESSES": "2",
+        "SHARDFORGE_SHARDING_STRATEGY": "hash",
+        "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "3",
+    }
     made = ClusterProcesses(tmp_path, settings=settings)
     yield made
     made.kill()
@@ -192,7 +196,8 @@ def test_the_observers_of_a_release_give_up_their_copies(cluster: ClusterProcess
     subprocess.run(["tar", "-x", "-C", cluster.folder], input=archive.stdout, check=True)
     cluster.settings["PYTHONPATH"] = str(cluster.folder / "src")
     machine = founded(cluster)
-    cluster.until(lambda status: all(shard["lag"].get("2") == 0 for shard in status["shards"]))
+    log = machine.folder / "stderr"  # the release does not speak to the commands of this version
+    until(lambda: all(f"process_2: shard {shard}: follower" in log.read_text() for shard in SHARDS))
     del machine.settings["PYTHONPATH"]
     restart(machine, count)
     assert not any(node["observer"] for node in whole(cluster, count)["nodes"])

@@ -37,6 +37,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]
     certificate, key = Authority(folder).certificate("server")
     tls = {"SHARDFORGE_SECURITY_TLS_CERTIFICATE": str(certificate), "SHARDFORGE_SECURITY_TLS_KEY": str(key)}
     settings = {
+        "SHARDFORGE_SHARDING_STRATEGY": "hash",
         "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "2",
         "SHARDFORGE_SQL_MAX_CONNECTIONS": str(CONNECTIONS_MAX),
         METRICS_PORT: str(until(two_free_ports)),
