@@ -129,8 +129,6 @@ async def test_a_node_without_the_key_neither_calls_nor_is_called(other: Cluster
             called.network.serve("echo", echo)
             with pytest.raises(DatabaseError, match="does not prove the cluster key"):
                 await caller.network.call(called.network.node, "echo", b"", 5)
-        with pytest.raises(DatabaseError, match="does not prove the cluster key"):
-            await two.network.open_splice(one.network.node, b"", asyncio.Protocol)
 
 
 async def test_a_connection_from_before_the_key_ends_when_the_key_is_required() -> None:

@@ -1,4 +1,4 @@
-"""What every node tells monitoring, whether it serves or not, and that the counters count."""
+"""What every node tells monitoring, and that the counters count."""
 
 from __future__ import annotations
 
@@ -30,20 +30,23 @@ async def test_every_node_tells_of_the_cluster(three: Three):
     await until(lambda: not serving.metrics()["under_replicated_shards"])
     await run(session_of(serving), "CREATE TABLE t (id int PRIMARY KEY)")
     for node in three.nodes.values():
+        await until(lambda node=node: all(replica.lead for replica in node.host.replicas))
         figures = parsed(node)
         assert figures["shardforge_unavailable_shards"] == 0
         assert figures["shardforge_under_replicated_shards"] == 0
         assert figures["shardforge_log_fsyncs_total"] > 0
         assert figures["shardforge_peer_frames_dropped_total"] == 0
         for shard in SHARDS:
-            assert figures[f'shardforge_shard_leader{{shard="{shard}"}}'] == serving.id
+            assert figures[f'shardforge_shard_leader{{shard="{shard}"}}'] == node.host.find(shard).lead
             assert figures[f'shardforge_shard_applied_index{{shard="{shard}"}}'] > 0
             assert f'shardforge_engine_keys{{shard="{shard}"}}' in figures
-        assert ("shardforge_locks_held" in figures) == (node is serving), "the store's"
-    followers = {str(n) for n in three.nodes if n != serving.id}
-    await until(lambda: lags(serving) == {(str(s), n): 0 for s in SHARDS for n in followers})
-    for number in followers:
-        assert not lags(three.nodes[int(number)])
+        assert "shardforge_locks_held" in figures
+        await until(lambda node=node: lags(node) == dict.fromkeys(followers_of(node), 0))
+
+
+def followers_of(node: Node) -> list[tuple[str, str]]:
+    led = [replica.id for replica in node.host.replicas if replica.led_term]
+    return [(str(shard), str(other)) for shard in led for other in (1, 2, 3) if other != node.id]
 
 
 def lags(node: Node) -> dict[tuple[str, ...], float]:
@@ -57,24 +60,21 @@ def lags(node: Node) -> dict[tuple[str, ...], float]:
 async def test_elections_are_counted_where_they_are_won_and_where_they_are_heard_of(three: Three):
     serving = await three.serving()
     won = serving.metrics()["elections_won_total"]
-    assert won == len(SHARDS)
-    assert sum(n.metrics()["elections_won_total"] for n in three.nodes.values()) >= won
+    assert won >= 1
+    await until(lambda: sum(n.metrics()["elections_won_total"] for n in three.nodes.values()) >= len(SHARDS))
     assert serving.metrics()["elections_started_total"] >= won
     other = next(n for n in three.nodes.values() if n is not serving)
     third = next(n for n in three.nodes.values() if n not in (serving, other))
     before = {n.id: n.metrics()["leader_changes_total"] for n in three.nodes.values()}
-    assert serving.leading is not None
-    await serving.leading.give_way(other.id, 5)
-    await until(lambda: other.instance is not None)
-    assert other.metrics()["elections_won_total"] >= len(SHARDS)
-    await until(lambda: third.metrics()["leader_changes_total"] >= before[third.id] + 4)
-    serving.leading.resume()
+    won = other.metrics()["elections_won_total"]
+    serving.host.meta.hand_over(other.id)
+    await until(lambda: other.controller is not None)
+    assert other.metrics()["elections_won_total"] > won
+    await until(lambda: third.metrics()["leader_changes_total"] > before[third.id])
 
 
 @given_by(on_three)
-async def test_without_a_majority_a_node_reads_only(three: Three, *, monkeypatch):
-    monkeypatch.setattr("shardforge.node.leadership.STANDBY_SECONDS", 0.3)
-
+async def test_without_a_majority_a_node_reads_only(three: Three):
     serving = await three.serving()
     await until(lambda: serving.controller is not None)
     cut = next(n for n in three.nodes.values() if n is not serving)
