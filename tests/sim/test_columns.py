@@ -11,6 +11,7 @@ import pytest
 from shardforge.config import Config
 from shardforge.node.serving_term import ServingTerm
 from shardforge.sql.columnar import database, keeper, sharing
+from shardforge.txn import subscription
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
 ROWS = 400
@@ -28,6 +29,7 @@ def one_machine(monkeypatch: pytest.MonkeyPatch) -> None:
         return begin(services, *others[:-1], FIRST if services.host.node == FURTHER else None)
 
     monkeypatch.setattr(ServingTerm, "begin", begun)
+    monkeypatch.setattr(subscription, "HINTS_MAX", ROWS // 2)
     monkeypatch.setattr(keeper, "AHEAD_ROWS", 100)
     monkeypatch.setattr(database, "BATCH_ROWS", 100)
     monkeypatch.setattr(sharing, "MESSAGE_BYTES", 1000)
@@ -73,6 +75,11 @@ def test_columns_have_the_commits_of_all_nodes_and_the_view_of_the_transaction(n
         assert await by_columns(cluster, node, client, SORTED)
         assert await by_columns(cluster, node, old)
         await old.run("COMMIT")
+        await writer.run("UPDATE sale SET amount = 1")
+        await until(
+            lambda: all(one.changes.backlog is None for one in cluster[FIRST].instance.columnar.copy.following.values())
+        )
+        assert await by_columns(cluster, node, client), "more has changed than watches keep"
         await writer.run("ALTER TABLE sale DROP amount, ADD amount int DEFAULT 2")
         assert await by_columns(cluster, node, client)
         assert await client.outcome("SELECT sum(1 / (id - 399)) FROM sale") == "22012"

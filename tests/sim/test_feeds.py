@@ -58,15 +58,16 @@ def test_a_feed_reads_by_the_batch_and_scans_only_the_shard_that_has_moved() -> 
     async def scene(cluster: Cluster) -> None:
         client = await spread(cluster)
         scans, reads = receivers(cluster, VersionsIn), receivers(cluster, ReadChanges)
-        with await feed_at(cluster, 4) as feed:
+        with await feed_at(cluster, 1) as feed:
             await client.run(UPDATE, UPDATE)
             assert (await counted(feed), scans, sorted(reads)) == (2 * ROWS, [], [2, 3])
             await client.run(UPDATE)
-            await cluster.lead(1, 1)
+            await cluster.lead(1, 3)
+            await cluster.lead(1, 2)
             await client.run(UPDATE)
-            assert (await counted(feed), set(scans)) == (2 * ROWS, {1})
+            assert (await counted(feed), set(scans)) == (2 * ROWS, {2})
 
-    run_scene(scene, nodes=4)
+    run_scene(scene)
 
 
 @pytest.mark.parametrize("hints_max", [30, 50_000])

@@ -10,6 +10,7 @@ from shardforge.sim.run import Report, simulate
 from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.ddl.backfill import catchup, rewrite
 from shardforge.sql.ddl.tables import alter_table
+from tests.sim.scenes import Cluster, run_scene, until
 
 MINUTES = 0.25
 REWRITES = (
@@ -56,6 +57,22 @@ def test_shards_move_and_split_meanwhile(seed: int, rounds: list[int]) -> None:
     report = run(seed, faults=("move", "split"), streaming=seed == 512)
     assert not report.violations, report
     assert sum(rounds)
+
+
+def test_any_node_writes_a_table_anew_while_its_leaders_change(rounds: list[int]) -> None:
+    async def scene(cluster: Cluster) -> None:
+        writer, owner = await cluster.session(2), await cluster.session(3)
+        await writer.run("CREATE TABLE t (id int PRIMARY KEY, n int)", "INSERT INTO t SELECT generate_series(1, 50), 0")
+        await writer.run("BEGIN", "UPDATE t SET n = 1")
+        altering = owner.start("ALTER TABLE t ALTER n TYPE bigint")
+        await until(lambda: rounds)
+        await cluster.lead(1, 2)
+        await writer.run("COMMIT")
+        assert await altering == "ok"
+        assert await writer.rows("SELECT sum(n)::int, min(pg_typeof(n)::text) FROM t") == [(50, "bigint")]
+        assert rounds == [0, 50]
+
+    run_scene(scene)
 
 
 @pytest.mark.interpreted

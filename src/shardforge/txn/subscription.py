@@ -19,7 +19,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
 from shardforge.shard.access import Shard, ask_all
 from shardforge.shard.leader.messages import Bounds, Close, MovedError, Versions, VersionsIn
-from shardforge.shard.leader.watches import Hint, Pull, Pulled, watch_of
+from shardforge.shard.leader.watches import Hint, Pull, Pulled, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
 HINTS_MAX = 50_000
@@ -43,6 +43,8 @@ class _Part:
     spans: list[Bounds]
     watch: int = 0
     taken: int = 0
+    here: Watch | None = None
+    """The watch itself, if the leader is in this process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,10 +77,13 @@ class Subscription:
         self._infix = keys.infix()
         self._deliver = deliver
         self._wake = wake
+        self._oracle = coordinator.oracle
         self._access = coordinator.access
         self._node = coordinator.access.host.node
         self._parts: dict[Shard, _Part] = {}
         self._generation = 0
+        self._overflowed = -1
+        """The last watch that was heard to have overflowed."""
         assert coordinator.watches is not None, "the past does not change"
         self._watches = coordinator.watches
         self._number = self._watches.subscribe(self)
@@ -87,8 +92,9 @@ class Subscription:
         """End the watches."""
         self._watches.unsubscribe(self._number)
 
-    def wake(self) -> None:
+    def wake(self, overflowed: int) -> None:
         """See `Subscriber`."""
+        self._overflowed = overflowed or self._overflowed
         self._wake()
 
     def shards_changed(self) -> None:
@@ -106,12 +112,11 @@ class Subscription:
     def backlog(self) -> int | None:
         """The hints that wait at this node's leaders; None: more than are kept."""
         found = 0
-        for shard, part in self._parts.items():
-            if shard.leader is not None and part.watch:
-                watch = watch_of(shard.leader, self._node, self._number)
-                if watch is None:
-                    return None
-                found += len(watch.hints)
+        for part in self._parts.values():
+            if part.watch == self._overflowed or (part.here is not None and part.here.ended):
+                return None
+            if part.here is not None:
+                found += len(part.here.hints)
         return None if self.gap is not None and self.gap.overflowed else found
 
     # ---- hints -----------------------------------------------------------------------------------
@@ -121,7 +126,9 @@ class Subscription:
 
         With `marked_max` it waits for no commit under way, and returns their keys; None where a shard has more.
         """
-        last: dict[Shard, Pulled] = {}
+        self._oracle.hear(timestamp)
+        nothing = Pulled(0, timestamp, (), False, timestamp, ())
+        last = {shard: nothing for shard, part in self._divided().items() if _is_quiet(shard, part, timestamp)}
         while shards := [shard for shard in self._divided() if shard not in last or last[shard].more]:
             calls = [(shard, self._call(self._parts[shard], timestamp, marked_max)) for shard in shards]
             for shard, answer in zip(shards, await ask_all(calls), strict=True):
@@ -161,12 +168,12 @@ class Subscription:
                 spans, until = gap.spans + part.spans, max(gap.until, answer.floor)
                 self.gap = Gap(_joined(spans), gap.since, until, gap.overflowed or bool(part.watch))
             part.watch, part.taken = answer.watch, 0
+            part.here = None if shard.leader is None else watch_of(shard.leader, self._node, self._number)
         if answer.hints:
             part.taken += len(answer.hints)
             self._deliver(answer.hints if owns is None else [hint for hint in answer.hints if owns(hint[1])])
-            watch = None if shard.leader is None else watch_of(shard.leader, self._node, self._number)
-            if watch is not None and watch.number == part.watch:  # another node hears of it with the next pull
-                watch.forget(part.taken)
+            if part.here is not None:  # another node hears of it with the next pull
+                part.here.forget(part.taken)
 
     # ---- gaps ------------------------------------------------------------------------------------
 
@@ -200,6 +207,14 @@ class Subscription:
                     continue
                 yield page
                 start = page.resume or high
+
+
+def _is_quiet(shard: Shard, part: _Part, timestamp: Timestamp) -> bool:
+    """Whether a leader in this process has nothing to tell. Queries pull, and a node may lead many shards."""
+    leader, watch = shard.leader, part.here
+    if leader is None or watch is None or watch.ended or watch.hints or leader.pending.commits:
+        return False
+    return leader.reads_at(timestamp)
 
 
 def _joined(spans: Sequence[Bounds]) -> list[Bounds]:

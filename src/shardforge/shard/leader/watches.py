@@ -28,8 +28,8 @@ CHECK_SECONDS: Final = 10.0
 """So often a watch asks whether its subscriber in another process is still there."""
 RETRY_SECONDS: Final = 0.5
 
-WAKE: Final = Method("shard.wake", tuple[int, bool], bool)
-"""Takes a subscriber's number and whether there is news for it. Gives whether it is still there."""
+WAKE: Final = Method("shard.wake", tuple[int, bool, int], bool)
+"""Takes a subscriber, whether it has news, and its watch if that has overflowed. Gives whether it is still there."""
 
 Hint: TypeAlias = tuple[Timestamp, bytes]
 
@@ -71,8 +71,8 @@ class Pulled(Answer, frozen=True, tag=140):
 class Subscriber(Protocol):
     """The owner of watches, in its own process."""
 
-    def wake(self) -> None:
-        """A watch has news."""
+    def wake(self, overflowed: int) -> None:
+        """A watch has news. `overflowed`: its number if it has ended with too many hints, else 0."""
         ...
 
     def shards_changed(self) -> None:
@@ -108,6 +108,7 @@ class Watch:
                 self._armed, self.has_news = False, True
                 self.changed.send()
             if len(self.hints) > self._call.hints_max:
+                self.has_news = True
                 self.end()
 
     def _is_mine(self, key: bytes) -> bool:
@@ -183,10 +184,10 @@ class Watches:
         for subscriber in self.subscribers.values():
             subscriber.shards_changed()
 
-    async def _on_wake(self, call: tuple[int, bool]) -> bool:
+    async def _on_wake(self, call: tuple[int, bool, int]) -> bool:
         subscriber = self.subscribers.get(call[0])
         if subscriber is not None and call[1]:
-            subscriber.wake()
+            subscriber.wake(call[2])
         return subscriber is not None
 
     async def _on_pull(self, leader: Leader, call: Pull) -> Answer:
@@ -199,7 +200,7 @@ class Watches:
         if watch is None:
             watch = Watch(leader, next(self._numbers), call)
             leader.listeners.append(watch)
-            leader.tasks.spawn(self._attend(watch))
+            _ = leader.tasks.spawn(self._attend(watch))
         return watch.answer(call)
 
     async def _attend(self, watch: Watch) -> None:
@@ -210,7 +211,7 @@ class Watches:
                 await watch.changed.wait(None if node == self._node else CHECK_SECONDS)
             has_news, watch.has_news = watch.has_news, False
             try:
-                there = await leaders.calls.to(node, WAKE, (number, has_news))
+                there = await leaders.calls.to(node, WAKE, (number, has_news, watch.number if watch.ended else 0))
             except DatabaseError as error:
                 log.debug("node %d is not told of commits for now: %s", node, error)
                 watch.has_news |= has_news

@@ -163,6 +163,9 @@ class CopyService:
             tables = [table for name in query.tables if (table := self._table(name)) is not None]
             if len(tables) < len(query.tables):
                 raise NotCopiedError("a table that is defined anew")
+            for table in tables:  # one may have come to rest since the other process has last asked
+                if self._copy.backlog(table) is None and (task := self._copy.prepare(table, query.view.snapshot)):
+                    await asyncio.wait([task])
             async with aclosing(self._copy.answer(tables, view, query.sql, surely=True)) as batches:
                 async for batch in batches:
                     data = _packed(batch)

@@ -79,7 +79,7 @@ class TableActivity(NamedTuple):
 
 
 ACTIVITY: Final = Method("statistics.activity", NOTHING, dict[int, TableActivity])
-ANALYZING: Final = Method("statistics.analyzing", TablePlace, list[bytes])
+ANALYZING: Final = Method("statistics.analyzing", tuple[int, int], list[bytes])
 """An ANALYZE of a table begins. Gives the landmarks of its changes."""
 
 

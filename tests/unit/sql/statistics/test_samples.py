@@ -10,6 +10,7 @@ import pytest
 
 from shardforge.node import Node
 from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.statistics import TableStatistics
 from shardforge.sql.statistics.analysis import Analysis
 from shardforge.sql.statistics.distinct import Series, distinct_values
@@ -29,7 +30,7 @@ async def sampled(node: Node, name: str) -> TableStatistics:
     transaction = node.instance.store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
 
     async def landmarks() -> list[bytes]:
-        return renewer.tally(table).landmarks
+        return renewer._changes.of(storage_number(table)).landmarks
 
     sample = await preemptible(Sampler(transaction, table, SAMPLED).take(landmarks))
     await transaction.rollback()
