@@ -142,7 +142,7 @@ class StaleReads:
         age_us_max = None if level == "eventual" else self._config.replication.max_staleness_ms * 1000
         if store is None or not await store.wait_ready(age_us_max) or self._store is not store:
             return None
-        if self.instance is None and store.ready(None):
+        if self.instance is None and self._has_catalog(store):
             self.instance = self._made(store, standby=False)
         return self.instance
 
@@ -151,7 +151,7 @@ class StaleReads:
     def stand_by(self) -> None:
         """Admit every client to stale reads, if this node has something to read."""
         store = self._opened()
-        if self.standby is None and store is not None and store.ready(None):
+        if self.standby is None and store is not None and self._has_catalog(store):
             log.info("no majority is reached: this node reads the past only")
             self.standby = self._made(store, standby=True)
 
@@ -168,9 +168,16 @@ class StaleReads:
             self._store.wanted = self._wanted.set
         return self._store
 
-    def _made(self, store: PastStore, *, standby: bool) -> Instance:
+    def _has_catalog(self, store: PastStore) -> bool:
+        """Whether there is something to read. A new cluster closes timestamps before it has its first database."""
+        if not store.ready(None):
+            return False
         if self._catalog is None:
             self._catalog = FollowerCatalog(store, virtual_tables())
+        return bool(self._catalog.databases())
+
+    def _made(self, store: PastStore, *, standby: bool) -> Instance:
+        assert self._catalog is not None, "`_has_catalog` has made it"
         return Instance(
             config=self._config,
             store=store,

@@ -18,6 +18,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from shardforge.client import Client, connect
 from shardforge.errors import DatabaseError, Reaction
 from shardforge.testing import Cluster, cluster
+from tests.e2e.clients.test_testing import remember
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
@@ -157,7 +158,7 @@ def test_a_call_given_up_far_away_is_rolled_back(three: tuple[Cluster, dict[int,
     assert client.execute("SELECT n FROM t").rows == [(1,)]
 
 
-def test_clients_outlive_their_leading_node(three: tuple[Cluster, dict[int, Client]]) -> None:
+def test_clients_outlive_their_controller(three: tuple[Cluster, dict[int, Client]]) -> None:
     running, clients = three
     clients[1].execute("CREATE TABLE t (id int PRIMARY KEY)")
     everywhere = connect(",".join(running.node_address(n) for n in running.nodes))
@@ -179,6 +180,7 @@ def test_a_minority_says_so(three: tuple[Cluster, dict[int, Client]]) -> None:
     running, clients = three
     clients[1].execute("CREATE TABLE t (id int PRIMARY KEY)")
     left = running.serving
+    remember(running, left)
     for node in list(running.nodes):
         if node != left:
             running.kill(node)

@@ -98,28 +98,16 @@ def test_nodes_that_were_all_stopped_or_killed_come_back_with_everything() -> No
 
 
 def test_clients_of_other_nodes_stay_connected_when_the_controller_stops(made: Cluster) -> None:
-    """Some are told to retry, or that a statement may have been done; then it was, once, or was not."""
+    """None gets an error, and each statement is done once."""
     over, errors, counts = threading.Event(), list[psycopg.Error](), [0, 0, 0, 0]
 
     def count(node: int, place: int) -> None:
-        in_doubt = False
         try:
             with psycopg.connect(made.node_dsn(node), autocommit=place % 2 == 0) as client:
-                while in_doubt or not over.is_set():
-                    try:
-                        found = client.execute("SELECT n FROM counted WHERE id = %s", (place,)).fetchone()
-                        assert found is not None
-                        assert found[0] - counts[place] in ((0, 1) if in_doubt else (0,))
-                        counts[place], in_doubt = found[0], False
-                        client.execute("UPDATE counted SET n = n + 1 WHERE id = %s", (place,))
-                        client.commit()
-                    except psycopg.errors.SerializationFailure:
-                        client.rollback()
-                    except psycopg.errors.StatementCompletionUnknown:
-                        client.rollback()
-                        in_doubt = True
-                    else:
-                        counts[place] += 1
+                while not over.is_set():
+                    client.execute("UPDATE counted SET n = n + 1 WHERE id = %s", (place,))
+                    client.commit()
+                    counts[place] += 1
         except psycopg.Error as error:
             errors.append(error)
 

@@ -1,4 +1,4 @@
-"""TPC-C on three real nodes whose leading node is lost: no error but a lost connection, and the books balance."""
+"""TPC-C on three real nodes whose controller is lost: no error but a lost connection, and the books balance."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def _load(connect: Connect) -> int:
 
 
 @pytest.mark.parametrize("isolation", ["read_committed", pytest.param("serializable", marks=pytest.mark.slow)])
-def test_killing_the_leading_node_leaves_all_twelve_conditions(loaded: Loaded, isolation: str) -> None:
+def test_killing_the_controller_leaves_all_twelve_conditions(loaded: Loaded, isolation: str) -> None:
     def kill() -> None:
         serving = loaded.cluster.nodes[loaded.cluster.serving()]
         serving.kill()
@@ -77,7 +77,7 @@ def test_killing_the_leading_node_leaves_all_twelve_conditions(loaded: Loaded, i
     _check(loaded, kill, isolation)
 
 
-def test_cutting_the_leading_node_off_leaves_all_twelve_conditions(loaded: Loaded) -> None:
+def test_cutting_the_controller_off_leaves_all_twelve_conditions(loaded: Loaded) -> None:
     def cut() -> None:
         cluster, network = loaded.cluster, loaded.network
         serving = cluster.serving()
@@ -89,16 +89,16 @@ def test_cutting_the_leading_node_off_leaves_all_twelve_conditions(loaded: Loade
 
 
 def _check(loaded: Loaded, disturb: Callable[[], None], isolation: str) -> None:
-    term = _leading_term(loaded.cluster)
+    term = _meta_term(loaded.cluster)
     results, broken = asyncio.run(_survive(loaded, disturb, isolation))
     assert not results.errors, results.lines()
     assert results.transactions, results.lines()
     assert not broken, broken
-    assert _leading_term(loaded.cluster) > term, "the leadership was lost, whether a terminal has felt that or not"
+    assert _meta_term(loaded.cluster) > term, "the leadership was lost, whether a terminal has felt that or not"
     loaded.cluster.verify()
 
 
-def _leading_term(cluster: ClusterProcesses) -> int:
+def _meta_term(cluster: ClusterProcesses) -> int:
     return int(next(shard["term"] for shard in cluster.settle()["shards"] if shard["id"] == 0))
 
 

@@ -1,4 +1,4 @@
-"""Three real processes: sessions that nodes answer by themselves, at closed timestamps, while another one serves."""
+"""Three real processes: sessions that nodes answer by themselves, at closed timestamps."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_a_follower_reads_and_refuses_to_write(cluster: ClusterProcesses) -> Non
         assert reader.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_drivers_find_followers_and_the_leading_node(cluster: ClusterProcesses) -> None:
+def test_drivers_find_followers_and_the_controller(cluster: ClusterProcesses) -> None:
     serving = cluster.serving()
     every = cluster.dsn.replace("read-write", "{}")
     with psycopg.connect(every.format("standby"), options=BOUNDED) as found:
@@ -98,9 +98,9 @@ def test_drivers_find_followers_and_the_leading_node(cluster: ClusterProcesses) 
     with psycopg.connect(every.format("read-write"), options=BOUNDED) as found:
         assert found.info.port == cluster.nodes[serving].port
         found.execute("CREATE TABLE written (a int)")
-    with psycopg.connect(other_than(cluster, serving).dsn) as passed_on:
-        assert passed_on.info.parameter_status("in_hot_standby") == "off"
-        passed_on.execute("CREATE TABLE written_too (a int)")
+    with psycopg.connect(other_than(cluster, serving).dsn) as strong:
+        assert strong.info.parameter_status("in_hot_standby") == "off"
+        strong.execute("CREATE TABLE written_too (a int)")
     says_that_it_writes = BOUNDED + " -c default_transaction_read_only=off"
     with psycopg.connect(other_than(cluster, serving).dsn, options=says_that_it_writes) as writes:
         assert writes.info.parameter_status("in_hot_standby") == "off"
@@ -228,7 +228,7 @@ def test_a_follower_knows_enums_as_of_what_it_reads(cluster: ClusterProcesses) -
         assert found == (b"glad",)
 
 
-def test_followers_go_on_when_the_leading_node_dies(cluster: ClusterProcesses) -> None:
+def test_followers_go_on_when_the_controller_dies(cluster: ClusterProcesses) -> None:
     serving = cluster.serving()
     rest = [n for i, n in cluster.nodes.items() if i != serving]
     with cluster.connect() as writer:

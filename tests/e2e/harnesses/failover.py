@@ -1,4 +1,4 @@
-"""kill -9 of the leading node, under load, again and again: how long writes pause, and that nothing is lost.
+"""kill -9 of the controller, under load, again and again: how long writes pause, and that nothing is lost.
 
     python -m tests.e2e.harnesses.failover [--kills 50] [--writers 4] [--nodes 3]
 
