@@ -174,4 +174,4 @@ def test_a_broken_build_is_noticed(name: str) -> None:
 @pytest.mark.interpreted
 def test_the_workload_notices_advisory_locks_before_all_have_answered() -> None:
     with mutated(*TOO_EARLY):
-        assert_noticed(0, workload="holders")
+        assert_noticed(0, workload="holders", faults=("exile",))

@@ -7,7 +7,8 @@ from itertools import combinations_with_replacement
 
 import pytest
 
-from shardforge.txn.deadlock import FOLLOW
+from shardforge.txn.deadlock import FOLLOW, DeadlockSearch
+from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
 
 
@@ -101,6 +102,12 @@ def test_waits_that_did_not_exist_at_one_time_are_no_deadlock() -> None:
             assert await wait == "ok"
 
     run_scene(scene)
+
+
+@pytest.mark.interpreted
+def test_a_search_without_the_second_look_is_noticed() -> None:
+    with mutated(DeadlockSearch._changed, "return edge", "return None"), pytest.raises(AssertionError, match="40P01"):
+        test_waits_that_did_not_exist_at_one_time_are_no_deadlock()
 
 
 def test_many_waiters_for_a_row_cost_the_messages_of_one() -> None:

@@ -114,8 +114,8 @@ async def test_upgrades_of_two_owners_are_a_deadlock():
 
 
 @given_by(in_loop)
-async def test_who_closes_a_cycle_of_waiters_alone_goes_ahead_of_them():
-    locks, (a, b, c, d) = TableLocks(), transactions(4)
+async def test_the_oldest_in_a_cycle_of_waiters_alone_goes_ahead_of_them():
+    locks, (b, a, c, d) = TableLocks(), transactions(4)
     await locks.acquire(a, 1, M.ACCESS_SHARE)
     await locks.acquire(b, 2, M.ACCESS_SHARE)
     waiting = [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from contextlib import nullcontext
 from typing import Any
 from unittest.mock import patch
 
@@ -13,7 +14,6 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.server.pgwire import backend
-from shardforge.shard.command import Outcome
 from shardforge.sql.session import channels
 from shardforge.sql.session.channels import Notification
 from shardforge.sql.session.session import Session
@@ -22,7 +22,6 @@ from tests.inprocess import failure, run, run_script, running_node, session_of
 from tests.peers import until
 
 Told = tuple[int, str, str]
-WRITE_IT = CommitProcess._commit_one_shard
 
 
 class Heard:
@@ -213,24 +212,16 @@ async def test_what_cannot_be_told_anything_does_not_listen() -> None:
         assert (await failure(session_of(node), "LISTEN a")).sqlstate == "0A000"
 
 
-def refuse_it(commit: CommitProcess) -> None:
-    commit._end(Outcome.REFUSED)
-
-
-def lose_it(commit: CommitProcess) -> None:
-    commit._end(Outcome.UNKNOWN)
-
-
 @pytest.mark.interpreted
-@pytest.mark.parametrize(("decide", "told"), [(WRITE_IT, ["news"]), (refuse_it, []), (lose_it, [])])
-async def test_a_commit_in_doubt_tells_nobody_before_it_is_known(decide: Any, told: list[str]) -> None:
+@pytest.mark.parametrize(("refusal", "told"), [("", ["news"]), ("40001", []), ("40003", [])])
+async def test_a_commit_in_doubt_tells_nobody_before_it_is_known(refusal: str, told: list[str]) -> None:
     async with running_node() as node:
         session, listener = session_of(node), session_of(node)
         heard = Heard(listener)
         await run(listener, "LISTEN a")
         await run(session, "CREATE TABLE t (id int PRIMARY KEY)")
         reached: asyncio.Future[CommitProcess] = asyncio.get_running_loop().create_future()
-        with patch.object(CommitProcess, "_commit_one_shard", lambda commit: reached.set_result(commit)):
+        with patch.object(CommitProcess, "begin", lambda commit: reached.set_result(commit)):
             sql = "WITH new AS (INSERT INTO t VALUES (1) RETURNING id) SELECT pg_notify('a', 'news') FROM new"
             running = asyncio.ensure_future(run(session, sql))
             commit = await reached
@@ -240,9 +231,12 @@ async def test_a_commit_in_doubt_tells_nobody_before_it_is_known(decide: Any, to
         assert caught.value.sqlstate == "40003"
         await run(session, "NOTIFY a, 'later'")
         assert heard.take() == ["later"]
-        decide(commit)
-        committing = commit._coordinator.committing
-        await until(lambda: commit._transaction.id not in committing)
+        with (
+            patch.object(CommitProcess, "_attempt", side_effect=DatabaseError("no", refusal))
+            if refusal
+            else nullcontext()
+        ):
+            await commit._run()
         assert heard.take() == told
 
 
