@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Final, Protocol
+from typing import Protocol
 
 from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
 from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, ShardId, Timestamp, TxnId
@@ -30,7 +30,7 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.records import SpentRecords
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.row_locks import followed
+from shardforge.txn.row_locks import FREED_SECONDS, followed
 from shardforge.txn.rows import Isolation, Locked, WaitPolicy
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.transaction import Transaction
@@ -48,9 +48,6 @@ __all__ = [
 
 _DEFINITIONS = meta_key("catalog")[:-2]
 """The prefix of the keys of definitions, and of their names."""
-
-FINISH_SECONDS: Final = 0.2
-"""How long the end of a small transaction waits for a leader to free its locks. The call goes on afterwards."""
 
 
 class Member(Protocol):
@@ -247,7 +244,7 @@ class Coordinator:
             return
         task = self.tasks.spawn(self._finish_by_calls(left, txn, timestamp, ahead, locks.abandoned))
         large = transaction.streamed is not None or len(locks.held) > LOCKS_A_TURN
-        await ended(task, None if checked or large else FINISH_SECONDS)
+        await ended(task, None if checked or large else FREED_SECONDS)
         if checked:
             task.result()
 

@@ -7,9 +7,10 @@ Invariant: a lock is noted only while its handle is not retired, so a roll call 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
@@ -20,6 +21,7 @@ from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import LockFree, LockRow, MovedError, Patience, Unlock
 from shardforge.shard.router import Router
+from shardforge.shard.waiting import ended
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import ABSENT, Entry
 from shardforge.txn.rows import HeldLock
@@ -27,6 +29,9 @@ from shardforge.txn.rows import HeldLock
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.transaction import Transaction
+
+FREED_SECONDS: Final = 0.2
+"""How long a client waits for a leader to free a few locks. The call goes on afterwards."""
 
 Returned: TypeAlias = list[tuple[bytes, LockStrength | None]]
 
@@ -47,6 +52,10 @@ class RowLocks:
         """Rows that are locked and not noted yet, with their versions; None for one that another holds."""
         self._returned: dict[Shard, Returned] | None = None
         """What is to be given back."""
+        self.returning: asyncio.Task[None] | None = None
+        """The task that sends it."""
+        self.last: tuple[bytes, Entry] | None = None
+        """The row that was last locked by a call, which nobody else can change. It is mostly asked for again."""
 
     # ---- where it is known -----------------------------------------------------------------------
 
@@ -116,6 +125,7 @@ class RowLocks:
                 row: tuple[bool, Entry] = granted.rows[0]
                 if row[0]:
                     self.enter(transaction, shard, granted.roll)
+                    self.last = None if strength is LockStrength.KEY_SHARE else (key, row[1])
                 return row
 
     def _give_up(self, shard: Shard, keys: Sequence[bytes]) -> None:
@@ -179,6 +189,7 @@ class RowLocks:
     def restore(self, key: bytes) -> None:
         """Have the leader hold a row no stronger than `held` says. A remote one hears of that in a moment."""
         held, shard = self.held.get(key), self._coordinator.router.shard_of(key)
+        self.last = None
         kept, leader = None if held is None else held.strength, shard.leader
         if leader is not None and leader.open and not self._returned:
             holder = leader.holders.get(self._txn)
@@ -187,8 +198,14 @@ class RowLocks:
             return
         if not self._returned:
             self._returned = {}
-            _ = self._coordinator.tasks.spawn(self.returned())
+            self.returning = self._coordinator.tasks.spawn(self.returned())
         self._returned.setdefault(shard, []).append((key, kept))
+
+    async def settled(self) -> None:
+        """Wait until what was given back is free, so that others do not meet it after the client's answer."""
+        returning, self.returning = self.returning, None
+        if returning is not None and not returning.done():
+            await ended(returning, FREED_SECONDS)
 
     async def returned(self) -> None:
         """Send what is to be given back. A lock whose message fails stays until the transaction ends."""

@@ -260,6 +260,8 @@ class Transaction:
             if start and not start % LOCKS_A_TURN:
                 await yield_now()
             await self._lock_portion(keys[start : start + _FETCHED], strength, policy, result)
+        if self.row_locks.returning is not None:
+            await self.row_locks.settled()
         return result
 
     async def _lock_portion(
@@ -334,7 +336,9 @@ class Transaction:
         if self._is_intent(key) or (existing and self.isolation is not Isolation.READ_COMMITTED):
             return None  # its snapshot decides whether there is a row
         locks, shard = self.row_locks, self._coordinator.router.shard_of(key)
-        leader = shard.leader
+        leader, last = shard.leader, locks.last
+        if last is not None and last[0] == key and self._holds(key, strength) and not locks.has_ahead:
+            return self._locked(key, last[1], strength, policy)
         newest = locks.from_ahead(key) if leader is None else leader.newest_now(key)
         if newest is None:
             return None

@@ -127,6 +127,8 @@ async def count_missed(leader: Leader, starts: Sequence[int], roll: Timestamp) -
     """Write down that processes have lost the locks that they got before a timestamp."""
     members = leader.oracle.members
     log.info("shard %d: nodes %s miss the roll call", leader.replica.id, [members.get(start) for start in starts])
-    leader.leaders.locks_lost += len(starts)
     dead = [start for start in leader.replica.ledger.missed if start not in members]
-    await leader.log(Miss(roll, starts, dead))
+    try:
+        await leader.log(Miss(roll, starts, dead))
+    finally:  # the next leader may apply the entry
+        leader.leaders.locks_lost += len(starts)

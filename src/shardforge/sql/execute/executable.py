@@ -156,6 +156,7 @@ class Executable:
                     continue
                 if choices is not None:
                     choices.release_unwanted(run.transaction)
+                    await run.transaction.row_locks.settled()
                 return run, result
         finally:
             if advisory is not None and last > first:  # only now, or a waiter would get the lock between two runs

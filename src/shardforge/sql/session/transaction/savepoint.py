@@ -99,6 +99,8 @@ class Savepoints:
         self._large_objects.close_since(savepoint.large_objects)
         session.instance.catalog.locks.release_since(session.lock_owner, savepoint.tables)
         await self._advisory.rollback_to(savepoint.advisory)
+        if self._session.open_transaction is not None:
+            await self._session.open_transaction.row_locks.settled()
         for cursor in [one for one in session.cursors.values() if one not in savepoint.cursors]:
             del session.cursors[cursor.name]
             await cursor.close()
