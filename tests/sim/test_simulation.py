@@ -41,16 +41,8 @@ def test_nothing_is_wrong_under_any_fault(first: int) -> None:
     assert sum(answered) > 50 * len(answered), "where little is done, little can go wrong"
 
 
-FOUND = [
-    # An INSERT got the table lock of a CREATE INDEX whose outcome was not known yet: its row was not in the index.
-    (3, "ddl", 3),
-]
-"""Seeds that once found a mistake: (seed, workload, nodes)."""
-
-
-@pytest.mark.parametrize(("seed", "workload", "nodes"), FOUND)
-def test_what_was_found_stays_mended(seed: int, workload: str, nodes: int) -> None:
-    assert not simulate(seed, minutes=MINUTES, workload=workload, nodes=nodes).violations
+def test_indexes_stay_whole_beside_ddl_under_any_fault() -> None:
+    assert not simulate(3, minutes=MINUTES, workload="ddl").violations
 
 
 def test_without_faults_nobody_is_refused_and_nothing_is_unknown() -> None:

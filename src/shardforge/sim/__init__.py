@@ -2,9 +2,10 @@
 
 `shardforge sim` and the tests call `run.simulate` with a seed. It runs the real code of the nodes over simulated
 clocks, disks and networks, while `faults` disturbs them and the clients of one of the `workloads` record their results.
-Then it ends all faults and checks the history.
+Then it ends all faults and checks the history. `traffic.measure` counts the messages of a large cluster instead.
 
 Invariants:
 - The same program, seed and options give the same run. Nothing may depend on real time or on unseeded randomness.
 - A run fails if the history is wrong, a node logs an internal error, the cluster does not recover, or replicas differ.
+  It also fails if a lock, mark, intent or record is left, or if READ COMMITTED gets 40001 without a missed roll call.
 """

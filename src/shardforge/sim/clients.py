@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,6 +23,8 @@ TIMEOUT_SECONDS = 3.0
 LOOK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
 """How long a client waits for a node that stands still, before it tries another."""
+EXCUSE_SECONDS = 1.0
+"""A missed roll call is counted before its entry is applied, and also takes the locks that are granted in between."""
 KEPT = 0.9
 """How often a connection is used again."""
 
@@ -78,6 +81,8 @@ class Client:
         """Errors that no client should ever be told."""
         self._world = world
         self._nodes = nodes
+        self._counted = deque([(0.0, 0)])
+        """The number of excuses at the beginning of each recent attempt."""
         self._kept: list[tuple[SimNode, Driver]] = []
 
     def rank(self) -> int:
@@ -98,13 +103,20 @@ class Client:
 
     async def _watched(self, work: Callable[[Session], Awaitable[T]], session: Session) -> T:
         """READ COMMITTED may get 40001 only if a process has missed a roll call, or a commit was aborted by force."""
-        watched, excuses = _WatchedSession(session), self._excuses()
+        watched, excuses = _WatchedSession(session), self._excuses_a_while_ago()
         try:
             return await work(cast("Session", watched))
         except DatabaseError as error:
             if error.sqlstate == "40001" and watched.read_committed and self._excuses() == excuses:
                 self.unexpected.append(f"a needless 40001 for {watched.statement}: {error}")
             raise
+
+    def _excuses_a_while_ago(self) -> int:
+        now, counted = asyncio.get_running_loop().time(), self._counted
+        counted.append((now, self._excuses()))
+        while counted[1][0] < now - EXCUSE_SECONDS:
+            counted.popleft()
+        return counted[0][1]
 
     def _excuses(self) -> int:
         return sum(node.locks_lost for node in self._nodes)
