@@ -66,7 +66,20 @@ class LocalNetwork:
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
         """Let the node's handler answer."""
-        return asyncio.ensure_future(self._ask(node, method, body, seconds))
+        asking = asyncio.ensure_future(self._ask(node, method, body, seconds))
+        answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()  # its caller may settle it
+
+        def asked(_: object) -> None:
+            error = None if asking.cancelled() else asking.exception()
+            if answer.done() or asking.cancelled():
+                answer.cancel()
+            elif error is not None:
+                answer.set_exception(error)
+            else:
+                answer.set_result(asking.result())
+
+        asking.add_done_callback(asked)
+        return answer
 
     async def _ask(self, node: NodeId, method: str, body: bytes, seconds: float) -> bytes:
         to = self._fabric.reach(self._node, node)

@@ -1,6 +1,6 @@
 """The cluster key: the secret by which nodes prove to each other that they are members. PURE.
 
-The first leading node that knows of keys stores one in the meta shard, and gives it to every member. The key becomes
+The first controller that knows of keys stores one in the meta shard, and gives it to every member. The key becomes
 *required* once all members hold it. So a running cluster gets its key during an upgrade, and loses no member.
 Invariant: no node requires the key while a member lacks it.
 """
@@ -50,7 +50,7 @@ def holds(state: KeyState, key: ClusterKey) -> bool:
 
 def replaces(given: ClusterKey, own: ClusterKey) -> bool:
     """Whether a node takes the key that it is given."""
-    return given != own and given.required >= own.required  # the call of a former leading node may come late
+    return given != own and given.required >= own.required  # the call of a former controller may come late
 
 
 def may_require(members: Iterable[Member], holders: Collection[NodeId]) -> bool:

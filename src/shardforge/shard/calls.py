@@ -5,7 +5,7 @@ Whoever calls need not care whether that is this node: then the handler runs her
     SPLIT = Method("shard.split", tuple[int, bytes], ShardId, seconds=60.0)
 
     calls.answer(SPLIT, handler)             every node answers by itself; `handler` gets the tuple, and returns the id
-    calls.serve(SPLIT, handler)              the leading node answers; others pass the call on to it
+    calls.serve(SPLIT, handler)              the controller answers; others pass the call on to it
     await calls.to(node, SPLIT, (3, b""))
     await calls.to_serving(SPLIT, (3, b""))
 """
@@ -52,7 +52,7 @@ class Calls:
         self._take(method, handler, handler)
 
     def serve(self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
-        """Let `handler` answer a method on the leading node."""
+        """Let `handler` answer a method on the controller."""
         self._take(method, handler, lambda argument: self.to_serving(method, argument))
 
     def _take(
@@ -72,7 +72,7 @@ class Calls:
         return unpacked(answer, method.gives)
 
     async def to_serving(self, method: Method[A, R], argument: A) -> R:
-        """Call the leading node. Raises DatabaseError; ConsensusError 57P03 when there is none."""
+        """Call the controller. Raises DatabaseError; ConsensusError 57P03 when there is none."""
         serving = self._leading_node()
         if serving is None:
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")

@@ -6,8 +6,8 @@ runs statements for one client.
 
 `ddl` changes the `catalog`, `stored` turns definitions into SQL text and back, and `virtual` shows them as
 `pg_catalog`. `types` and `functions` implement PostgreSQL's values and functions, and `pgdata` holds its built-in
-catalogs. `routines` runs the functions that users define. `bulk` loads many rows at once, `columnar` answers large
-queries, and `remote` runs a session whose transaction the leading node holds.
+catalogs. `routines` runs the functions that users define. `bulk` loads many rows at once, and `columnar` answers
+large queries.
 
 Invariant: every statement runs in a transaction of `txn`, whose rules R1 to R6 give it its isolation.
 """

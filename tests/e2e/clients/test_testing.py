@@ -65,7 +65,7 @@ async def remembered(node: Node) -> None:
     since_us = node.clock.monotonic_ns() // 1000
     async with asyncio.timeout(REMEMBER_SECONDS_MAX):
         while node.serving.following.closed.asked_us <= since_us:
-            node.serving.following.closed.usable({replica.id: replica.applied for replica in node.host.replicas})
+            await node.serving.following.ready("eventual")
             await asyncio.sleep(0.01)
 
 

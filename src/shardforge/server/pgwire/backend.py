@@ -166,14 +166,6 @@ def notification_response(process_id: int, channel: str, payload: str) -> bytes:
     return message(b"A", _UINT32(process_id) + channel.encode() + b"\0" + payload.encode() + b"\0")
 
 
-def only_notifications(data: bytes) -> bool:
-    """Whether the bytes are nothing but whole NotificationResponses: an idle client stays idle."""
-    start = 0
-    while data[start : start + 1] == b"A" and len(data) >= start + 5:
-        start += 1 + int.from_bytes(data[start + 1 : start + 5], "big")
-    return start == len(data)
-
-
 def _fields(error: DatabaseError, severity: str) -> bytes:
     file, line, routine = source_of(error)
     fields = [

@@ -90,6 +90,7 @@ class Purger:
                 if not self._store.controls:
                     await self._building()
                     await self._store.membership.to_controller(WANTED, None)
+                    await self._catalog.peers.clock.sleep(0)  # this process may still take itself for the controller
                 elif await self.purge(PAUSE_SECONDS):
                     self._wanted.set()
             except (ConsensusError, TransactionError) as failure:

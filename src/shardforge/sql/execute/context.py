@@ -367,10 +367,6 @@ class Account:
             self._file = self._run.exec.spill.file()
         return self._file
 
-    def take_over(self, before: int) -> None:
-        """Charge this account with the memory that the run has taken since it held `before`."""
-        self._size += self._run.memory - before
-
 
 def size_of(row: Sequence[Any]) -> int:
     """About the memory of one row, its values included."""

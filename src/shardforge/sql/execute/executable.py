@@ -77,10 +77,6 @@ class Executable:
         simple = not one_key and not self._precautions.collects and not self.has_effects
         self._query = LargeQuery(plan.query, plan.root) if simple and plan.query is not None else None
         """The query, if the columnar copy may answer it."""
-        self.here: bool | None = None
-        """Whether a node may run it for a session that another one holds; None: nobody has asked."""
-        self.only_reads: bool | None = None
-        """Whether it is a query that needs nothing but the rows of tables; None: nobody has asked."""
 
     # ---- running ---------------------------------------------------------------------------------
 

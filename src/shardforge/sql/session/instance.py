@@ -131,7 +131,7 @@ class Instance:
     columnar: ColumnarQueries | None = None
     """The engine that answers large queries."""
     vectors: VectorIndexes | None = None
-    """The vector indexes, which only the leading node keeps."""
+    """The vector indexes."""
     workers: Workers | None = None
     """The worker processes for bulk work."""
     renewer: Renewer | None = None

@@ -66,12 +66,11 @@ class Session(SessionState):
         secret: bytes = b"",
         client: str = "",
         settings: Settings | None = None,
-        process_id: int = 0,
     ) -> None:
         settings = settings or Settings({"session_authorization": user})
         super().__init__(
             instance,
-            process_id or instance.process_ids.take(instance.sessions),
+            instance.process_ids.take(instance.sessions),
             user,
             database,
             secret,

@@ -240,23 +240,6 @@ async def test_a_commit_in_doubt_tells_nobody_before_it_is_known(refusal: str, t
         assert heard.take() == told
 
 
-@pytest.mark.parametrize(
-    ("data", "only"),
-    [
-        (b"", True),
-        (backend.notification_response(7, "a", "b"), True),
-        (backend.notification_response(7, "a", "b") * 3, True),
-        (backend.notification_response(7, "a", "b")[:-1], False),
-        (backend.notification_response(7, "a", "b") + b"Z", False),
-        (backend.notification_response(7, "a", "b") + b"A\0\0\0", False),
-        (backend.READY["I"], False),
-        (b"A\0\0\0\0", False),
-    ],
-)
-def test_an_idle_client_stays_idle_when_it_is_told_something(data: bytes, only: bool) -> None:
-    assert backend.only_notifications(data) is only
-
-
 def test_a_notification_s_bytes() -> None:
     message = backend.notification_response(*Notification(258, "ch", "é"))
     assert message == b"A\0\0\0\x0e\0\0\1\2ch\0\xc3\xa9\0"

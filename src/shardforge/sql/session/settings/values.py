@@ -136,13 +136,6 @@ class Settings:
         """The transaction's settings: by name, the value after a rollback and the value after a commit."""
         return {name: (before, self._session.get(name)) for name, _, before in reversed(self._undo)}
 
-    def mirror(self, changed: Mapping[str, str | None]) -> None:
-        """Take over what has changed on the node that holds the session; None for a name that is no more."""
-        for values in (self._session, self._reset, self._current):
-            for name, value in changed.items():
-                _restore(values, name, value)
-        self._refresh()
-
     def resume(self, values: Mapping[str, str]) -> None:
         """Go on with what a session had at a leader that was lost."""
         self._session.update(values)
