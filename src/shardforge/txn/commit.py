@@ -20,6 +20,7 @@ from shardforge.ids import INFINITY, META_SHARD, Timestamp
 from shardforge.scheduler.yielding import each, preemptible
 from shardforge.shard.access import Shard, ask_all
 from shardforge.shard.command import KeyValue, Outcome
+from shardforge.shard.descriptor import Span
 from shardforge.shard.leader.commits import commit_now
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
 from shardforge.shard.leader.messages import (
@@ -36,11 +37,13 @@ from shardforge.shard.leader.messages import (
     ReadKeys,
     Reads,
 )
+from shardforge.shard.leader.validation import CHECKS_A_TURN
 from shardforge.shard.waiting import settle
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command, largest_value
 from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import stream
 from shardforge.txn.row_locks import followed
+from shardforge.txn.rows import ReadSet
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -92,18 +95,24 @@ class CommitProcess:
     def _begin_here(self) -> bool:
         transaction, router = self._transaction, self._coordinator.router
         values, shards = transaction.writes.values, transaction.row_locks.shards
-        if len(shards) != 1 or transaction.reads is not None or self._is_large():
+        if len(shards) > 1 or self._is_large():
             return False
         writes: list[KeyValue] = list(values.items())
         home = router.shard_of(writes[0][0])
         leader = home.leader
-        if leader is None or home not in shards or not fits_one_command(writes) or self._is_early(home):
+        if leader is None or (shards and home not in shards) or not fits_one_command(writes) or self._is_early(home):
             return False
         for key, _ in writes:
             if router.shard_of(key) is not home:
                 return False
+        reads: Reads | None = None
+        if transaction.reads is not None and transaction.snapshot:
+            reads = _few_reads(transaction.reads, transaction.snapshot, home.descriptor.span)
+            if reads is None:
+                return False
+        transaction.row_locks.enter(transaction, home)
         self._leader = leader
-        self._timestamp = commit_now(leader, transaction.id, shards[home], writes, self._ordered_here)
+        self._timestamp = commit_now(leader, transaction.id, shards[home], writes, reads, self._ordered_here)
         if self._timestamp:
             self._anchor, transaction.marking = writes[0][0], True
         return self._timestamp > 0
@@ -135,7 +144,11 @@ class CommitProcess:
         if not self._coordinator.asynchronous or self._transaction.streamed is not None:
             return False
         alone = home.leader is not None and home.leader.replica.alone
-        return not alone and all(shard.id != META_SHARD for shard in self._transaction.row_locks.shards)
+        return (
+            not alone
+            and home.id != META_SHARD
+            and all(shard.id != META_SHARD for shard in self._transaction.row_locks.shards)
+        )
 
     # ---- attempts --------------------------------------------------------------------------------
 
@@ -339,6 +352,21 @@ def _fitness(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
     """The anchor's writes need no intents, and a shard that is led here needs no messages."""
     shard, writes = part
     return largest_value(writes) > COMMAND_BYTES_MAX, shard.leader is not None, len(writes)
+
+
+def _few_reads(reads: ReadSet, snapshot: Timestamp, span: Span) -> Reads | None:
+    """What was read, if that is little and lies within a span."""
+    if len(reads.keys) + len(reads.spans) > CHECKS_A_TURN:
+        return None
+    start, end = span.bounds
+    within = all(start <= key < end for key in reads.keys) and all(
+        start <= one[0] and one[1] <= end for one in reads.spans
+    )
+    return (
+        Reads(snapshot, list(reads.keys), [(one[0], one[1]) for one in reads.spans if one[0] < one[1]])
+        if within
+        else None
+    )
 
 
 def _portion(checks: dict[Shard, list[Reads]], shard: Shard, snapshot: Timestamp) -> Reads:

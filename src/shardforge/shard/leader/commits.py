@@ -17,8 +17,8 @@ from shardforge.shard.leader.endings import announce
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_locks
 from shardforge.shard.leader.loads import mark_large, way_cleared
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import DONE, Answer, CommitAll, Decide, Decided, Inquire, Mark, Settle
-from shardforge.shard.leader.validation import check_locks, check_reads
+from shardforge.shard.leader.messages import DONE, Answer, CommitAll, Decide, Decided, Inquire, Mark, Reads, Settle
+from shardforge.shard.leader.validation import check_locks, check_reads, unchanged_now
 from shardforge.shard.waiting import settle
 from shardforge.storage.damage import DamageError
 
@@ -54,7 +54,12 @@ class Deciding:
 
 
 def commit_now(
-    leader: Leader, txn: TxnId, roll: Timestamp, writes: Sequence[KeyValue], told: Callable[[Outcome], None]
+    leader: Leader,
+    txn: TxnId,
+    roll: Timestamp,
+    writes: Sequence[KeyValue],
+    reads: Reads | None,
+    told: Callable[[Outcome], None],
 ) -> Timestamp:
     """Order the commit of a transaction of this process, if nothing has to be waited for; else return 0.
 
@@ -64,6 +69,8 @@ def commit_now(
         return Timestamp(0)
     timestamp = leader.oracle.try_next()  # nobody runs between this and the marks
     if timestamp is None or not leader.stands(txn, roll):
+        return Timestamp(0)
+    if reads is not None and not unchanged_now(leader, txn, reads, timestamp):
         return Timestamp(0)
     commit = PendingCommit(txn, timestamp, [key for key, _ in writes])
     commit.timestamp = timestamp

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from shardforge.errors import TransactionError
+from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import Timestamp, TxnId
-from shardforge.scheduler.yielding import yield_now
+from shardforge.scheduler.slices import DeclinedError
+from shardforge.scheduler.yielding import unbroken, yield_now
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import DONE, Answer, Check, Reads
@@ -53,6 +54,19 @@ async def check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp
         leader.check()
     if since < leader.replica.collected:  # a deletion may have left no trace
         raise _dependency_failure()
+
+
+def unchanged_now(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) -> bool:
+    """Whether `check_reads` passes without letting others run."""
+    checking = check_reads(leader, txn, reads, until)
+    try:
+        unbroken(checking.send, None)
+    except StopIteration:
+        return True
+    except (DatabaseError, DeclinedError):  # the call that follows says why
+        return False
+    checking.close()
+    return False
 
 
 def _key_changed(leader: Leader, txn: TxnId, key: bytes, since: Timestamp, until: Timestamp) -> bool:
