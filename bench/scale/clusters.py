@@ -14,17 +14,21 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
 import psycopg
 
 from bench.servers import Running, start_shardforge
+from shardforge.cli.asking import ask_node
 from shardforge.cli.cluster import ask_status
+from shardforge.errors import DatabaseError
 
 CLIENTS_OF_A_PROCESS = 32
 STILL_SECONDS = 4
 """Shards count as settled when they have stayed in their places for so long: longer than a round of balancing."""
-UNEVEN_LOOKS = 4
+UNEVEN_LOOKS = 2
 """Shards that stay uneven for so many looks are measured as they are."""
 LOOKS_MAX = 80
+AGAIN_SECONDS = 0.5
 SECONDS_MAX = 600
 
 _SETTINGS = {
@@ -80,18 +84,18 @@ class Cluster:
             if len(shards) >= self.shape.shards:
                 return
             for shard in shards[: self.shape.shards - len(shards)]:
-                for _ in range(LOOKS_MAX):  # one that is busy refuses; to skip it would leave the sizes uneven
-                    if self._ask("split", "--shard", str(shard["id"])):
-                        break
+                self._ask("shard.split", (shard["id"], b""))
         sys.exit(f"{self.shape.shards} shards could not be made")
 
     def spread(self) -> None:
-        """Wait until replicas and leaders are spread over the nodes."""
+        """Start the other machines, and wait until replicas and leaders are spread. The controller may have fewer."""
+        with ThreadPoolExecutor(self.shape.machines) as pool:  # at once, so that fewer replicas move twice
+            list(pool.map(lambda _: self.add_machine(), range(self.shape.machines - 1)))
         self.settle()
         for _ in range(UNEVEN_LOOKS):
-            if all(max(counts) - min(counts) <= 1 for counts in self.places()):
+            if all(max(counts) - min(counts[1:] or counts) <= 1 for counts in self.places()):
                 return
-            self._ask("scatter")
+            self._ask("shard.scatter", ("", "", ""))
             self.settle()
 
     def places(self) -> tuple[list[int], list[int]]:
@@ -104,9 +108,15 @@ class Cluster:
     def _status(self) -> dict[str, Any]:
         return ask_status(f"127.0.0.1:{self.machines[0].port}")
 
-    def _ask(self, *words: str) -> bool:
-        command = [sys.executable, "-m", "shardforge", "shard", *words, "--host", f"127.0.0.1:{self.machines[0].port}"]
-        return not subprocess.run(command, capture_output=True, check=False, timeout=SECONDS_MAX).returncode
+    def _ask(self, method: str, argument: object) -> None:
+        for _ in range(LOOKS_MAX):
+            try:
+                ask_node(f"127.0.0.1:{self.machines[0].port}", method, msgspec.msgpack.encode(argument), SECONDS_MAX)
+                return
+            except DatabaseError as error:  # a shard that is busy refuses
+                refusal = error
+            time.sleep(AGAIN_SECONDS)
+        sys.exit(f"{method}: {refusal}")
 
     def settle(self) -> None:
         """Wait until all processes run, and the shards are replicated and stay where they are."""
@@ -169,9 +179,7 @@ def started(shape: Shape, schema: Path) -> Iterator[Cluster]:
         with psycopg.connect(cluster.machines[0].dsn, autocommit=True) as connection:
             for statement in schema.read_bytes().split(b";\n"):
                 connection.execute(statement)
-        cluster.split()  # before the others join, so that each replica is copied only once
-        for _ in range(shape.machines - 1):
-            cluster.add_machine()
+        cluster.split()
         cluster.spread()
         yield cluster
     finally:

@@ -6,10 +6,9 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from shardforge.txn.closed import Closed
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import NodeId, Timestamp
+from shardforge.ids import NodeId
 from shardforge.node.agent import REPORT
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.membership.address import ANNOUNCE, Announcement
@@ -48,7 +47,7 @@ async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, *, monke
     three.fabric.isolate(lost.id)
 
     def controller() -> ClusterController | None:
-        """That of whoever serves now: on a busy machine leaderships move at any time."""
+        """The present one: on a busy machine leaderships move at any time."""
         return next((n.controller for n in three.nodes.values() if n is not lost and n.controller is not None), None)
 
     def left() -> bool:
@@ -79,7 +78,7 @@ async def test_without_a_leader_nobody_is_told_anything(three: Three):
         if number != serving.id:
             three.fabric.isolate(NodeId(number))
     three.fabric.cut -= {(NodeId(1), NodeId(2)), (NodeId(2), NodeId(3)), (NodeId(3), NodeId(1))}
-    await until(lambda: not serving.instance)
+    await until(lambda: serving.controller is None)
     with pytest.raises(DatabaseError):
         await told(three, serving.id, 2)
 
@@ -96,7 +95,7 @@ async def test_the_late_question_of_one_that_served_changes_nobody_s_mind(three:
     assert serving.peering is not None
     book = serving.peering.book
     late = AddressBook(book.version + 10**9, before.id, book.nodes, term=book.term - 1)
-    body = pack((late, Closed(Timestamp(0), {})))
+    body = pack(late)
     for node in nodes:
         if node is not before:
             await three.fabric.nodes[before.id].call(node.id, REPORT.name, body, 5)

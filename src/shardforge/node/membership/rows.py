@@ -9,6 +9,7 @@ from shardforge.cluster.members import (
     Member,
     decode_member,
     encode_member,
+    like_its_machine,
     member_key,
 )
 from shardforge.txn.shards.controller_term import ControllerTerm
@@ -22,7 +23,8 @@ class MemberRows:
 
     async def load(self) -> list[Member]:
         """All members, those that have left included."""
-        return [decode_member(value) for value in await self._term.read(MEMBERS_START)]
+        members = [decode_member(value) for value in await self._term.read(MEMBERS_START)]
+        return [like_its_machine(member, members) for member in members]
 
     async def put(self, members: Sequence[Member]) -> None:
         """Write members, all or none. Raises TransactionError."""
