@@ -17,6 +17,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from shardforge import __version__
 from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, chain, id_of
 from shardforge.backup.blocks import FileWriter
@@ -35,6 +37,9 @@ CHAIN_MAX: Final = 24
 """A restore reads so many backups at most: then one carries all that has changed since the last full one."""
 OTHERS_SECONDS: Final = 7 * 86400
 """A backup that another machine has not finished is removed after this long."""
+NOBODY: Final = 0
+"""The process of a backup that was given up. Any machine may go on with it."""
+SIGN_SECONDS: Final = 3.0
 
 
 _making: set[str] = set()
@@ -82,10 +87,15 @@ async def _make(
     place = await _unfinished(cluster, archive)
     if place is None:
         place = await _begin(cluster, archive, full=full, every_change=every_change)
+    else:
+        await _sign(archive, place, os.getpid())
     started = place.started
     renewing = asyncio.ensure_future(_renew_hold(cluster, started))
     try:
         place = await _read_all(cluster, archive, place, progress)
+    except BaseException:  # a node outlives its attempt, and the next one may be asked of another node
+        await _sign(archive, place, NOBODY)
+        raise
     finally:
         renewing.cancel()
     await _check_stored(archive, place)
@@ -109,16 +119,32 @@ async def _make(
     return backup
 
 
+async def _sign(archive: Archive, place: _Place, process: int) -> None:
+    """Note which process of this machine makes the backup, if the place takes that soon."""
+
+    async def write() -> None:
+        with suppress(DatabaseError):  # some places let nothing be replaced
+            signed = replace(place.started, host=socket.gethostname(), process=process)
+            await archive.write(f"{place.id}/started", signed)
+
+    writing = asyncio.ensure_future(write())
+    try:
+        await asyncio.wait({writing}, timeout=SIGN_SECONDS)
+    finally:
+        writing.cancel()
+
+
 async def _unfinished(cluster: Cluster, archive: Archive) -> _Place | None:
     """The backup that was interrupted, if its moment can still be read. Raises QueryError 55006 while it is made."""
     found = None
     now = time.time_ns() // 1000
     for name, started in (await archive.unfinished()).items():
-        is_local = started is not None and started.host == socket.gethostname()
-        if started is not None and not is_local and now - started.wanted.until < OTHERS_SECONDS * 1_000_000:
-            continue  # it may be at work
-        if started is not None and is_local and started.process != os.getpid() and _runs(started.process):
-            raise QueryError(f"process {started.process} is making a backup there", "55006")
+        if started is not None and started.process != NOBODY:
+            is_local = started.host == socket.gethostname()
+            if not is_local and now - started.wanted.until < OTHERS_SECONDS * 1_000_000:
+                continue  # it may be at work
+            if is_local and started.process != os.getpid() and _runs(started.process):
+                raise QueryError(f"process {started.process} is making a backup there", "55006")
         sizes = await archive.place.names(name)
         if f"{name}/manifest" in sizes:
             continue  # its process has finished it since the first listing

@@ -94,7 +94,7 @@ class LocalCluster:
     def __init__(self, instance: Instance) -> None:
         """Raises ConsensusError on a node that serves only stale reads."""
         if not isinstance(instance.store, Store):
-            raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
+            raise ConsensusError("this node cannot reach a majority at present", hint="Try again in a moment.")
         self._instance = instance
         self._catalog = instance.catalog
         self._coordinator = instance.store.coordinator

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import stat
 import tempfile
 from collections.abc import Iterable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -101,6 +103,22 @@ async def test_an_interrupted_backup_that_is_damaged_begins_anew(site):
         assert (await site.back_up()).id != name
         assert not (site.folder / name).exists()
         assert await site.restored() == (2 * count, [])
+
+
+@given_by(at_site)
+async def test_a_backup_that_a_living_process_has_given_up_goes_on_in_another(site):
+    class Full(StoredPlace):
+        async def put(self, name: str, data: bytes) -> None:
+            if name.endswith(".sfb"):
+                raise StorageError("the place is full")
+            await super().put(name, data)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(creation, "os", SimpleNamespace(getpid=os.getppid))
+        with pytest.raises(StorageError, match="full"):
+            await site.back_up(Full)
+    [name] = await (await site.archive()).unfinished()
+    assert (await site.back_up()).id == name
 
 
 @given_by(at_site)

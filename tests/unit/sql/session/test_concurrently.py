@@ -76,12 +76,14 @@ async def test_an_index_made_of_files_beside_writers_has_it_too(
     node: Node, session: Session, *, by_files: list[int], seed: int
 ) -> None:
     assert node.instance is not None
-    garbage = node.instance.store.garbage
+    store = node.instance.store
+    garbage = store.services.leaders.garbage
     garbage._retention_us = 0
 
     async def collect() -> None:
         while True:
             await asyncio.sleep(0)
+            await store.membership.renew()
             garbage.collect()
 
     collecting = asyncio.create_task(collect())
