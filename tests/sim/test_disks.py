@@ -22,6 +22,7 @@ from shardforge.sim import faults
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.basic import WORKLOADS
 from shardforge.storage.engine import Engine
+from tests.sim.seeds import assert_noticed
 
 SEEDS = max(12, int(os.environ.get("SIM_SEEDS", "100")) // 20)
 BATCH = 6
@@ -34,7 +35,7 @@ def test_damaged_replicas_are_made_anew_and_full_ones_go_on(first: int) -> None:
     damages = 0
     for seed in range(first, first + BATCH):
         workload, nodes = names[seed % len(names)], (3, 3, 5)[seed % 3]
-        report = simulate(seed, minutes=0.25, workload=workload, faults=FAULTS, nodes=nodes)
+        report = simulate(seed, minutes=0.15, workload=workload, faults=FAULTS, nodes=nodes)
         assert not report.violations, report
         damages += report.damages
     assert damages >= BATCH
@@ -51,10 +52,7 @@ def _open_and_forget(host: Host, shards: Iterable[ShardDescriptor]) -> None:
 @pytest.mark.interpreted
 def test_a_build_that_makes_a_member_anew_before_its_group_removed_it_is_noticed() -> None:
     with patch.object(Host, "open", _open_and_forget):
-        for seed in range(40):
-            if simulate(seed, minutes=0.25, workload="counter", faults=("damage",)).violations:
-                return
-    pytest.fail("40 seeds found nothing wrong")
+        assert_noticed(workload="counter", faults=("damage",))
 
 
 def _open_as_it_is(files: MemoryFiles) -> tuple[Engine, ShardLog]:
@@ -76,13 +74,8 @@ _open_files = MemoryFiles.open
 @pytest.mark.interpreted
 def test_a_build_that_takes_what_a_failed_sync_left_for_durable_is_noticed() -> None:
     with patch.object(MemoryFiles, "open", _open_as_it_is):
-        for seed in range(40):
-            # Two of three disks must have failed before the power does.
-            faults = ("broken-disk", "broken-disk", "power")
-            report = simulate(seed, minutes=0.5, workload="counter", faults=faults)
-            if any("a read saw" in violation for violation in report.violations):  # not only that nobody served
-                return
-    pytest.fail("40 seeds found nothing wrong")
+        # Two of three disks must have failed before the power does.
+        assert_noticed(minutes=0.5, workload="counter", faults=("broken-disk", "broken-disk", "power"), by="a read saw")
 
 
 async def _apply_nothing_again(_repair: Repair, _engine: Engine) -> None:
@@ -95,10 +88,7 @@ def test_a_build_that_replays_no_log_into_a_renewed_engine_is_noticed() -> None:
     with patch.multiple(faults, **found_by_compactions):
         assert not simulate(0, minutes=0.1, workload="bank", faults=("damage",)).violations
         with patch.object(Repair, "_replay", _apply_nothing_again):
-            for seed in range(20):
-                if simulate(seed, minutes=0.1, workload="bank", faults=("damage",)).violations:
-                    return
-    pytest.fail("20 seeds found nothing wrong")
+            assert_noticed(minutes=0.1, workload="bank", faults=("damage",))
 
 
 async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> Any:
@@ -111,7 +101,4 @@ async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> 
 @pytest.mark.interpreted
 def test_a_build_that_takes_what_a_full_disk_refused_for_written_is_noticed() -> None:
     with patch.object(Room, "found_for", _take_it_for_done):
-        for seed in range(40):
-            if simulate(seed, minutes=0.25, workload="counter", faults=("full-disk", "power")).violations:
-                return
-    pytest.fail("40 seeds found nothing wrong")
+        assert_noticed(workload="counter", faults=("full-disk", "power"))

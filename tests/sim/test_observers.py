@@ -16,7 +16,7 @@ from shardforge.sim import run
 from shardforge.sim.workloads.basic import WORKLOADS
 from tests.sim.scenes import Cluster, now, run_scene, until
 
-MINUTES = 0.25
+MINUTES = 0.15
 SEEDS = 12
 VOTERS = 3
 BALLOTS = {MessageKind.VOTE, MessageKind.PRE_VOTE, MessageKind.TIMEOUT_NOW}

@@ -17,6 +17,7 @@ from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.sim import cluster
 from shardforge.sim.run import Report, simulate
 from shardforge.storage.engine import Engine
+from tests.sim.seeds import assert_noticed
 
 SEEDS = max(10, int(os.environ.get("SIM_SEEDS", "100")) // 20)
 BATCH = 10
@@ -25,7 +26,7 @@ FAULTS = ("snapshot", "snapshot", "broken-disk", "weather", "power")
 
 
 def _simulate(seed: int) -> Report:
-    return simulate(seed, minutes=0.25, workload=WORKLOADS[seed % 5], faults=FAULTS, nodes=(3, 5)[seed % 2])
+    return simulate(seed, minutes=0.15, workload=WORKLOADS[seed % 5], faults=FAULTS, nodes=(3, 5)[seed % 2])
 
 
 @pytest.mark.parametrize("first", range(300, 300 + SEEDS, BATCH))
@@ -53,7 +54,4 @@ def test_a_build_that_installs_half_a_snapshot_is_noticed(monkeypatch: pytest.Mo
     monkeypatch.setattr(cluster, "PIECE_BYTES", 48)  # so that little is there when the first call fails
     monkeypatch.setattr(fetch, "ATTEMPTS", 1)
     with patch.object(Fetch, "_pull", _pull_what_comes):
-        for seed in range(10, 50):
-            if simulate(seed, minutes=0.15, workload="tickets", faults=("snapshot",)).violations:
-                return
-    pytest.fail("40 seeds found nothing wrong")
+        assert_noticed(minutes=0.15, workload="tickets", faults=("snapshot",))

@@ -25,7 +25,7 @@ HASHES = 1 << 16
 ACCOUNTS = 1_000_000
 CLIENTS = 2
 """Each node has so many, and they do not think between their transactions."""
-PHASE_SECONDS = 1.0
+PHASE_SECONDS = 0.5
 _READ = "SELECT balance FROM account WHERE id = $1::int"
 _ADD = """INSERT INTO account VALUES ($1::int, $2::int)
     ON CONFLICT (id) DO UPDATE SET balance = account.balance + excluded.balance"""

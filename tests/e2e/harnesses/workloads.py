@@ -18,8 +18,8 @@ from shardforge.sim.workloads.basic import WORKLOADS
 from tests.e2e.clusters import ClusterProcesses
 
 NAMES = ("append", "bank", "counter", "families", "triggers", "ddl", "deadlocks")
-THINK_SECONDS_MAX = 0.4
-PULSE_SECONDS = 0.03
+THINK_SECONDS_MAX = 0.8
+PULSE_SECONDS = 0.05
 PULSE_ROWS = 12
 """So many rows of a hashed table lie in nearly all shards."""
 PATIENCE_SECONDS = 60.0
