@@ -16,6 +16,7 @@ from typing import Final
 
 from shardforge.config import Config
 from shardforge.errors import DatabaseError, TransactionError
+from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.shard.services import ShardServices
 from shardforge.sql.catalog.following import FollowerCatalog, defaults_of
@@ -46,9 +47,10 @@ class StaleReads:
         randomness: random.Random,
         set_log_level: Callable[[str], None],
         started_us: int,
+        controller: Callable[[], NodeId | None],
         end_sessions: Callable[[Instance, TransactionError], Awaitable[None]],
     ) -> None:
-        """`end_sessions` ends those of an instance."""
+        """`controller` names the one that this node hears from. `end_sessions` ends the sessions of an instance."""
         self.instance: Instance | None = None
         """The instance of follower reads; None before their first session."""
         self.standby: Instance | None = None
@@ -62,6 +64,7 @@ class StaleReads:
         self._random = randomness
         self._set_log_level = set_log_level
         self._started_us = started_us
+        self._controller = controller
         self._end_sessions = end_sessions
         self._store: PastStore | None = None
         self._catalog: FollowerCatalog | None = None
@@ -154,6 +157,11 @@ class StaleReads:
         if self.standby is None and store is not None and self._has_catalog(store):
             log.info("no majority is reached: this node reads the past only")
             self.standby = self._made(store, standby=True)
+
+    @property
+    def cut_off(self) -> bool:
+        """Whether no controller is heard. Once one is, new clients had better wait until this node has joined."""
+        return self._controller() is None
 
     async def end_standby(self) -> None:
         """End those sessions: their clients can do better now."""

@@ -86,7 +86,15 @@ class TermRunner:
         self.term: ServingTerm | None = None
         """The present term; None while this node joins."""
         self.following = StaleReads(
-            config, services, clock, telemetry, randomness, logs.set_level, started_us, sessions.end_sessions
+            config,
+            services,
+            clock,
+            telemetry,
+            randomness,
+            logs.set_level,
+            started_us,
+            peering.leading_node,
+            sessions.end_sessions,
         )
         self._begin = partial(
             ServingTerm.begin,

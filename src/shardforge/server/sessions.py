@@ -72,6 +72,11 @@ class FollowerSessions(Protocol):
         """Whether new sessions may get follower reads."""
         ...
 
+    @property
+    def cut_off(self) -> bool:
+        """Whether no controller is heard."""
+        ...
+
     def defaults(self, user: str, database: str) -> Mapping[str, str]:
         """The settings of a role's sessions in a database, as far as this node can tell without waiting."""
         ...
@@ -133,7 +138,7 @@ class Sessions:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.serving_seconds
         while True:
-            standby = None if self.following is None else self.following.standby
+            standby = self.following.standby if self.following is not None and self.following.cut_off else None
             instance = self.instance if self.serves else standby
             if instance is not None:
                 return instance

@@ -100,6 +100,7 @@ def test_nothing_is_lost(
             node.start()
             cluster.settle()
         assert [node["alive"] for node in cluster.status()["nodes"]] == [True] * 3
+        del cluster.settings["PYTHONPATH"]
         with pytest.raises(AssertionError, match="needs the cluster key"):
             cluster.add()
     finally:
