@@ -108,7 +108,9 @@ async def test_a_deadlock_over_tables_has_one_victim_and_one_of_queues_has_none(
     await one.run("CREATE TABLE u ()")
     await two.run("BEGIN", "SELECT * FROM t")
     await three.run("BEGIN", "SELECT * FROM u")
-    assert await asyncio.gather(two.start("LOCK u", "COMMIT"), three.start("LOCK t")) == ["ok", "40P01"]
+    outcomes = await asyncio.gather(two.start("LOCK u"), three.start("LOCK t"))
+    assert sorted(outcomes) == ["40P01", "ok"]  # the nodes' clocks say which is younger
+    await two.run("ROLLBACK")
     await three.run("ROLLBACK", "BEGIN", "SELECT * FROM u")
     await two.run("BEGIN", "SELECT * FROM t")
     first = await waiting(one.start(*LOCK, "COMMIT"))

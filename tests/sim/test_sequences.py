@@ -58,7 +58,11 @@ async def test_many_rows_take_few_messages_and_leave_no_gap(cluster):
 async def test_sessions_share_a_request_up_to_the_last_value(cluster):
     await clients_with_sequence(cluster, "MAXVALUE 8")
     clients, sent = [await cluster.session(2) for _ in range(10)], requests_of(cluster)
-    assert sorted(await asyncio.gather(*[client.start(NEXT) for client in clients])) == ["2200H"] * 2 + ["ok"] * 8
+    first = cluster.hold(SEQUENCE)
+    drawn = [client.start(NEXT) for client in clients]
+    await asyncio.sleep(0.1)
+    first.release()
+    assert sorted(await asyncio.gather(*drawn)) == ["2200H"] * 2 + ["ok"] * 8
     assert len(sent) <= 3
 
 

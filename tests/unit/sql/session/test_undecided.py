@@ -9,22 +9,21 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.errors import TransactionError
-from shardforge.shard.command import Outcome
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit import CommitProcess
 from tests.inprocess import run, running_node, session_of
 
-WRITE_IT = CommitProcess._commit_one_shard
+WRITE_IT = CommitProcess.begin
 
 
 def refuse_it(commit: CommitProcess) -> None:
-    commit._end(Outcome.REFUSED)
+    commit._coordinator.tasks.spawn(commit._end(0, None))
 
 
 async def _cancelled_in_its_commit(session: Session, sql: str) -> CommitProcess:
-    """Run a statement, and cancel it when all that its commit lacks is its record."""
+    """Run a statement, and cancel it when its commit has not reached a shard yet."""
     reached: asyncio.Future[CommitProcess] = asyncio.get_running_loop().create_future()
-    with patch.object(CommitProcess, "_commit_one_shard", lambda commit: reached.set_result(commit)):
+    with patch.object(CommitProcess, "begin", lambda commit: reached.set_result(commit)):
         running = asyncio.ensure_future(run(session, sql))
         commit = await reached
         running.cancel()
