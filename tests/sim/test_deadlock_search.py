@@ -44,7 +44,7 @@ def test_the_youngest_is_the_victim_whatever_the_locks_and_whoever_closes_the_cy
                 locks, began = (one, other), []
                 for client, lock in zip(clients, locks, strict=True):
                     await client.run("BEGIN", lock)
-                    began.append(await client.value("SELECT extract(epoch FROM now())::float8"))
+                    began.append(await client.value("SELECT (extract(epoch FROM now()) * 1e6)::bigint"))
                     await asyncio.sleep(0.001)
                 waits = {first: await waiting(clients[first], locks[1 - first])}
                 waits[1 - first], closed = clients[1 - first].start(locks[first]), now()

@@ -40,6 +40,7 @@ def test_a_commit_is_answered_when_the_listening_processes_have_its_notification
         await (listener := Listener(cluster, 3)).listening
         needless, late = cluster.hold(NOTIFY, sender=2, to=1), cluster.hold(NOTIFY, sender=2, to=3)
         await sender.run("BEGIN", "NOTIFY c, 'no'", "ROLLBACK", "NOTIFY d", "NOTIFY c, 'yes'")
+        assert await sender.value("SELECT pg_notification_queue_usage() > 0") is True
         assert listener.heard() == ["yes"]
         late.release()
         await sender.run("SELECT count(pg_notify('c', n::text)) FROM generate_series(1, 9000) n")

@@ -201,7 +201,7 @@ def pg_listening_channels(context: EvalContext) -> tuple[str, ...]:
 @implements("pg_notification_queue_usage", context=True)
 def pg_notification_queue_usage(context: EvalContext) -> float:
     """The fill level of the fullest inbox, from 0 to 1."""
-    return float(context.session.instance.channels.usage())
+    return float(wait_here(context.session.backends.inbox_usage()))
 
 
 @implements("pg_last_xact_replay_timestamp", context=True)

@@ -6,6 +6,7 @@ import asyncio
 from typing import Final
 
 from shardforge.ids import TxnId
+from shardforge.shard.calls import NOTHING
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 
@@ -46,6 +47,10 @@ class Backends:
     async def count_of(self, user: str) -> int:
         """How many sessions a role has."""
         return sum(await _OF_ROLE.ask_all(self._instance, user))
+
+    async def inbox_usage(self) -> float:
+        """How full the fullest inbox of notifications is, from 0 to 1."""
+        return max(await _USAGE.ask_all(self._instance, None))
 
     async def using(self, database: str, but: int, seconds: float) -> int:
         """How many sessions but one use a database, and go on doing so for some seconds."""
@@ -94,6 +99,10 @@ async def _owners(instance: Instance, txns: list[int]) -> dict[int, int]:
     return {txn: owners[txn] for txn in txns if txn in owners}
 
 
+async def _usage(instance: Instance, _: None) -> float:
+    return instance.channels.usage()
+
+
 async def _of_role(instance: Instance, user: str) -> int:
     return sum(session.user == user for session in instance.sessions.values())
 
@@ -115,6 +124,7 @@ _WAITER: Final = Question("waiter", int, int, _waiter)
 _BLOCKERS: Final = Question("blockers", int, list[int], _blockers)
 _SEARCH: Final = Question("search", int, bool, _search)
 _OWNERS: Final = Question("owners", list[int], dict[int, int], _owners)
+_USAGE: Final = Question("usage", NOTHING, float, _usage)
 _OF_ROLE: Final = Question("of_role", str, int, _of_role)
 _OF_DATABASE: Final = Question("of_database", tuple[str, int, float], int, _of_database)
-QUESTIONS: Final = (_IDENTITY, _INTERRUPT, _WAITER, _BLOCKERS, _SEARCH, _OWNERS, _OF_ROLE, _OF_DATABASE)
+QUESTIONS: Final = (_IDENTITY, _INTERRUPT, _WAITER, _BLOCKERS, _SEARCH, _OWNERS, _USAGE, _OF_ROLE, _OF_DATABASE)
