@@ -6,13 +6,11 @@ A build whose controller outlived its term once hung real nodes, and no simulati
 from __future__ import annotations
 
 import asyncio
-import sys
 from unittest.mock import patch
 
 import pytest
 
 from shardforge.node.controller.splits import ShardSplitter
-from shardforge.node.controller.supervisor import Supervisor
 from shardforge.sim.run import Report, simulate
 
 SEEDS = range(3)
@@ -42,18 +40,3 @@ def test_a_supervisor_that_fails_while_it_is_ended_is_reported_and_ends(seed: in
     [violation] = report_of(seed).violations
     assert violation.startswith("the cluster's controller ended")
     assert "a mistake" in violation
-
-
-async def _cancel_only(supervisor: Supervisor) -> None:
-    assert supervisor._task is not None
-    supervisor._task.cancel()
-    await asyncio.gather(supervisor._task, return_exceptions=True)
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="a group of tasks no longer loses the cancellation")
-@pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.interpreted
-def test_a_supervisor_that_outlives_its_term_is_noticed(seed: int) -> None:
-    with patch.object(Supervisor, "stop", _cancel_only):
-        violations = report_of(seed).violations
-    assert any("did not end: a node does not stop" in what for what in violations), violations

@@ -17,7 +17,7 @@ from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
 from shardforge.errors import ConsensusError
 from shardforge.node.controller import splits
-from shardforge.node.shard_leaders import CUT, ORDER, PAGE, SEAL
+from shardforge.node.shard_leaders import CUT, HAND_OVER, ORDER, PAGE, SEAL
 from shardforge.shard.calls import Method
 from shardforge.sim.network import Parcel
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
@@ -68,7 +68,12 @@ def test_idle_shards_are_spread_within_seconds_and_every_node_shows_them() -> No
 def test_the_only_shard_follows_the_controller() -> None:
     async def scene(cluster: Cluster) -> None:
         await cluster.lead(0, 2)
-        await until(lambda: cluster.leader_of(1) == 2, 2)
+        await until(lambda: cluster.leader_of(1) == 2, 1)
+        lost = cluster.hold(HAND_OVER)
+        await cluster.lead(0, 3)
+        await lost.caught()
+        lost.drop()
+        await until(lambda: cluster.leader_of(1) == 3, 4)
 
     run_scene(scene, shards=1, settings=DEFAULTS)
 

@@ -133,7 +133,8 @@ class History:
     def calm(self, now: float) -> bool:
         """Whether leaders can be spread: no transfer is under way, and no quick move that will change the choices."""
         spreading = (move.shard for move in self.under_way.values() if move in self._arrived)
-        return not self.transfers and all(now - self._began_at[shard] > QUICK_SECONDS for shard in spreading)
+        awaited = any(one.shard not in self.under_way for one in self.transfers)  # a move may wait for a long load
+        return not awaited and all(now - self._began_at[shard] > QUICK_SECONDS for shard in spreading)
 
     def resting_leaders(self) -> set[ShardId]:
         """Shards whose leader is left alone."""
@@ -211,8 +212,8 @@ def plan_of(
         resting=history.resting_leaders(),
         room=settings.transfers_max if balancing and history.calm(now) else 0,
     )
-    for transfer in transfers:
-        history.transfers.setdefault(transfer, now)
+    pending = {transfer.shard for transfer in history.transfers}
+    history.transfers |= {transfer: now for transfer in transfers if transfer.shard not in pending}
     return Plan(goals, moves, transfers)
 
 

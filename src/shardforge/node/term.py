@@ -200,11 +200,9 @@ class TermRunner:
         log.info("this node leads the meta shard, and is the controller")
         self._supervisor = supervisor = Supervisor(
             self._config,
-            self._host,
             self._peering,
             store,
             self._clock,
-            self._blocking,
             self._leaders,
             self._settings,
             self._founders,

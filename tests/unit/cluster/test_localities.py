@@ -26,7 +26,7 @@ def test_messages_and_rows_of_earlier_versions_name_no_locality():
     request = JoinRequest("t", "a:1", "0.1", NodeId(0), locality="zone=a")
     assert unpack(pack(request), JoinRequest) == request
     assert unpack(pack(["t", "a:1", "0.1", 0, True]), JoinRequest).locality == ""
-    assert unpack(pack([1, "a:1", "0.1", False, [], 0.5]), NodeReport).locality == ""
+    assert unpack(pack([1, "a:1", "0.1", [], 0.5]), NodeReport).locality == ""
     assert decode_member(pack({"id": 1, "address": "a:1"})) == Member(NodeId(1), "a:1")
 
 

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from shardforge.cluster.leaders import Transfer
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Watch
@@ -100,15 +99,15 @@ async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(thr
     await until(lambda: serving.controller is not None)
     controller = serving.controller
     assert controller is not None
-    other = NodeId(serving.id % 3 + 1)
-    controller.history.hand_over(ShardId(1), controller.now())  # so that it is not drawn back
-    controller.moves.hand_over(Transfer(ShardId(1), serving.id, other))
-    await until(lambda: controller.sight_of(ShardId(1)).leader == other)
+    await until(lambda: len({sight.leader for sight in controller.shards()} - {None}) == 3)
+    shard, other = next(
+        (one.state.id, one.leader) for one in controller.shards() if one.leader not in (None, serving.id)
+    )
     for asked in (1, 2, 3):
-        found = await verified(three, 1, asked=asked)
+        found = await verified(three, shard, asked=asked)
         assert (found["equal"], found["complete"]) == (True, True), found
         assert [replica["node"] for replica in found["replicas"]] == [1, 2, 3]
-    assert controller.sight_of(ShardId(1)).leader == other
+    assert controller.sight_of(shard).leader == other
 
 
 @given_by(on_three)

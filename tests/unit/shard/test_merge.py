@@ -273,15 +273,18 @@ def test_a_slow_reader_goes_on_on_another_node_when_the_replica_it_reads_is_remo
     _on_disk(tmp_path, test)
 
 
-def test_a_slow_reader_of_a_replica_that_is_nowhere_else_ends_its_scan(tmp_path: Path) -> None:
+@pytest.mark.interpreted
+@patch("shardforge.shard.access.UNREACHABLE_SECONDS", 0.05)
+def test_a_slow_reader_of_a_replica_that_is_nowhere_else_gets_an_error(tmp_path: Path) -> None:
     async def test(store: Store) -> None:
         await _put(store, *((b"h\x00\x30%04d" % number, b"x") for number in range(500)))
         reader = store.coordinator.begin(RR, read_only=True)
         chunks = reader.scan(MID, b"i")
-        found = await anext(chunks)
+        await anext(chunks)
         await store.host.drop(ShardId(2))
-        assert len(found + [pair async for chunk in chunks for pair in chunk]) == 500
-        with pytest.raises(ConsensusError, match="shard 2 is closed"):
+        with pytest.raises(ConsensusError, match="shard 2 cannot be reached"):
+            await anext(chunks)
+        with pytest.raises(ConsensusError, match="shard 2 cannot be reached"):
             await anext(reader.scan(MID, b"i"))
         await reader.rollback()
 

@@ -12,6 +12,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -172,14 +173,13 @@ class ClusterController:
         await self._publish()
         self.event(f"node {own.id} serves")
 
-    async def close(self) -> None:
-        """Ask nobody any more."""
+    def close(self) -> list[asyncio.Task[Any]]:
+        """Cancel all work, and return its tasks. Nothing is awaited, so a second cancellation cannot cut this short."""
         self._host.unlisten(self._on_change)
-        await self.moves.close()
-        await self.map.close()
-        for task in self._asking.values():
+        tasks = [*self.moves.close(), *self.map.close(), *self._asking.values()]
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._asking.values(), return_exceptions=True)
+        return tasks
 
     async def _put(self, *members: Member) -> None:
         changed = [member for member in members if member not in self.members]
@@ -295,12 +295,17 @@ class ClusterController:
             if node != self._host.node and node not in self._asking:
                 self._asking[node] = asyncio.create_task(self._ask(node), name=f"ask-{node}")
 
+    async def _report_of(self, node: NodeId) -> NodeReport:
+        """A node's report. It is asked again at once if the address book has changed meanwhile."""
+        while True:
+            book = self._peering.book
+            report = await self._peering.calls.to(node, REPORT, book)
+            if book is self._peering.book:
+                return report
+
     async def _ask(self, node: NodeId) -> None:
         try:
-            told = None
-            while told is not self._peering.book:
-                told = self._peering.book
-                report = await self._peering.calls.to(node, REPORT, told)
+            report = await self._report_of(node)
             if node not in self.reports or self.reports[node].pressure != report.pressure:
                 self._changed.set()
             self.reports[node] = report
@@ -343,6 +348,7 @@ class ClusterController:
 
     async def run(self) -> None:
         """Work until cancelled."""
+        self._watched = set(self.view().known)  # or the first round would find that nobody answers
         while True:
             self._changed.clear()
             if self.now() >= self._asked_at + self._pause() - HURRY_SECONDS:
@@ -410,8 +416,8 @@ class ClusterController:
         self.moves.look(sights)
         for move in plan.moves:
             self.event(f"shard {move.shard}: moves from node {move.source} to node {move.target}")
-        for transfer in plan.transfers:
-            if transfer.shard not in pending:
+        for transfer, began in self.history.transfers.items():
+            if pending.get(transfer) != began:
                 self.hand_over(transfer)
         handed = {transfer.shard for transfer in plan.transfers}
         if META_SHARD in handed:
@@ -420,7 +426,7 @@ class ClusterController:
         mended = await self._replacer.look(sights, damaged, self.health.working)
         waiting = handed | mended | reshaped
         steps = [(sights[n], goal) for n, goal in plan.goals.items() if n not in waiting and not self.moves.busy(n)]
-        if await self._keeper.step(steps, view.sight.alive, now) or handed - pending:
+        if await self._keeper.step(steps, view.sight.alive, now) or self.history.transfers.keys() - pending.keys():
             self._stepped_at, hurried = now, True
         watched = {sights[shard].leader for shard in plan.goals} | {one.target for one in self.history.transfers}
         self._watched = {node for node in view.sight.alive if hurried and node in watched}

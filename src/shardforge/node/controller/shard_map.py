@@ -124,12 +124,12 @@ class ShardMap:
         doubtful = self.busy
         for row in [row for row in self.rows.values() if not row.settled]:
             if doubtful.isdisjoint(_concerned(row)):
-                self._begin(_concerned(row), partial(self._settle, row))
+                _ = self._begin(_concerned(row), partial(self._settle, row))
             doubtful.update(_concerned(row))
         for shard in self.shards:
             known = self.rows.get(shard.id)
             if known and not known.ended and known.epoch != shard.epoch and shard.id not in doubtful:
-                self._begin([shard.id], partial(self._correct, shard.id))
+                _ = self._begin([shard.id], partial(self._correct, shard.id))
         if not self.whole:
             self._seed()
             await self._access.locate()
@@ -181,13 +181,10 @@ class ShardMap:
                 return task.result()
         raise ConsensusError("another node is the controller by now", hint="See cluster shards, and try again.")
 
-    async def close(self) -> None:
-        """End all work. The next controller settles it."""
+    def close(self) -> list[asyncio.Task[Any]]:
+        """Begin no more work, and return that which is to be cancelled. The next controller settles it."""
         self._closed = True
-        tasks = list(self._working.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        return list(self._working.values())
 
     async def ask(self, shard: ShardId, method: Method[A, R], argument: A) -> R:
         """Call the leader of a shard."""

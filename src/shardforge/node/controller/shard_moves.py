@@ -97,11 +97,8 @@ class ShardMoves:
         else:
             controller.event(f"shard {shard}: node {target} is to lead")
 
-    async def close(self) -> None:
-        """The controller ends."""
+    def close(self) -> list[asyncio.Task[None]]:
+        """Tell those who wait that the controller ends, and return the work that is to be cancelled."""
         while self._asked:
             self._asked.popitem()[1].set_result(False)
-        tasks = list(self._transfers.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        return list(self._transfers.values())

@@ -109,19 +109,19 @@ class ShardSplitter:
         It waits for large transactions in the shard. The boundary is sticky.
         """
         controller, began = self._controller, self._controller.now()
-        self._map.check_divisible(shard)
         while True:
             try:
-                balance = await self._map.ask(shard, SURVEY, shard)
-                break
+                self._map.check_divisible(shard)
+                key = (await self._map.ask(shard, SURVEY, shard)).at
             except ConsensusError:  # a change of its leader takes only a moment
                 occupied = any(one.state.id == shard and one.state.occupied for one in controller.shards())
                 if controller.now() - began > (BY_HAND_SECONDS if occupied else AGAIN_SECONDS):
                     raise
-            await self._clock.sleep(RETRY_SECONDS)
-        if at is None and not balance.at:
-            raise QueryError(f"shard {shard} has no two keys to be split between", "22023")
-        return await self._split(shard, balance.at if at is None else at, sticky=True)
+                await self._clock.sleep(RETRY_SECONDS)
+                continue
+            if at is None and not key:
+                raise QueryError(f"shard {shard} has no two keys to be split between", "22023")
+            return await self._split(shard, key if at is None else at, sticky=True)
 
     async def _split(self, shard: ShardId, at: bytes, *, sticky: bool = False, why: str = "") -> ShardId:
         controller = self._controller

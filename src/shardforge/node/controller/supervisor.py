@@ -19,8 +19,7 @@ from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.shard_leaders import ShardLeaders
-from shardforge.ports import Blocking, Clock
-from shardforge.shard.host import Host
+from shardforge.ports import Clock
 from shardforge.txn.store import Store
 
 AGAIN_SECONDS = 1.0
@@ -42,11 +41,9 @@ class Supervisor:
     def __init__(
         self,
         config: Config,
-        host: Host,
         peering: NodeAgent,
         store: Store,
         clock: Clock,
-        blocking: Blocking,
         leaders: ShardLeaders,
         settings: Settings,
         founders: Founders,
@@ -56,16 +53,13 @@ class Supervisor:
         self.controller: ClusterController | None = None
         """The controller, from the moment that it knows the members."""
         self._config = config
-        self._host = host
         self._peering = peering
         self._store = store
         self._clock = clock
-        self._blocking = blocking
         self._leaders = leaders
         self._settings = settings
         self._founders = founders
         self._give_way = give_way
-        self._stopped = False
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -74,34 +68,34 @@ class Supervisor:
 
     async def stop(self) -> None:
         """End: this node does not lead the meta shard any more."""
-        self._stopped = True
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
-        # Not until it is cancelled: a group of tasks that fails meanwhile tells the failure alone (CPython 3.11).
-        while not self._stopped:
-            try:
-                await self._govern()
-            except Exception:  # our own mistake: the cluster must not go on without a controller
-                log.exception("the cluster's controller ended, and begins again")
-                await self._clock.sleep(AGAIN_SECONDS)
+        while True:
+            await self._govern()
+            await self._clock.sleep(AGAIN_SECONDS)
 
     async def _govern(self) -> None:
         controller = ClusterController(
             self._config, self._peering, self._store, self._clock, self._leaders, self._settings, self._give_way
         )
+        # No task group: one that fails while it is cancelled loses the cancellation (CPython 3.11).
+        tasks = [asyncio.create_task(self._begin(controller))]
         try:
-            await self._begin(controller)
-            async with asyncio.TaskGroup() as group:
-                for part in (controller, controller.map, controller.splitting, controller.merging):
-                    group.create_task(part.run())
+            await asyncio.wait(tasks)
+            if self.controller is not None:
+                parts = controller, controller.map, controller.splitting, controller.merging
+                tasks = [asyncio.create_task(part.run()) for part in parts]
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            if self._stopped and self._task is not None:
-                self._task.uncancel()  # from Python 3.13 on, a group that fails meanwhile cancels what follows
             self.controller = None
-            await controller.close()
+            for task in tasks:
+                task.cancel()
+            for outcome in await asyncio.gather(*tasks, *controller.close(), return_exceptions=True):
+                if isinstance(outcome, Exception) and not isinstance(outcome, DatabaseError):
+                    log.error("the cluster's controller ended on a mistake", exc_info=outcome)
 
     async def _begin(self, controller: ClusterController) -> None:
         founders, address = self._founders, self._peering.address()
