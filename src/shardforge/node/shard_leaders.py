@@ -20,6 +20,7 @@ from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
+from shardforge.shard.waiting import Signal, settle
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot
 
@@ -43,6 +44,7 @@ class Balance(NamedTuple):
 
 CHANGE = Method("change-members", tuple[ShardId, ConfChange], bool, 2.0)
 HAND_OVER = Method("hand-over", tuple[ShardId, NodeId, bool], NOTHING, 2.0)
+CATCH_UP = Method("catch-up", tuple[ShardId, int], NOTHING, 1.0)
 SPARE = Method("spare-replica", tuple[ShardId, NodeId], int, 2.0)
 SURVEY = Method("survey", ShardId, Balance, 60.0)
 HALVE = Method("halve", ShardId, bytes, 2.0)
@@ -62,6 +64,7 @@ class ShardLeaders:
         self._blocking = blocking
         calls.answer(CHANGE, self._change)
         calls.answer(HAND_OVER, self._hand_over)
+        calls.answer(CATCH_UP, self._catch_up)
         calls.answer(SPARE, self._spare)
         calls.answer(SURVEY, self._survey)
         calls.answer(HALVE, self._halve)
@@ -111,9 +114,17 @@ class ShardLeaders:
     async def _hand_over(self, asked: tuple[ShardId, NodeId, bool]) -> None:
         shard, to, forced = asked
         replica = self._led(shard, serving=False)
+        replica.tell_commits()
+        await self._calls.to(to, CATCH_UP, (shard, replica.applied))
         if not forced and (self._leader(shard).occupied or not _keeps_up(replica, to)):
             raise ConsensusError(f"shard {shard} is occupied, or node {to} lags behind", hint="Try again.")
-        replica.hand_over(to)
+        self._led(shard, serving=False).hand_over(to)
+
+    async def _catch_up(self, asked: tuple[ShardId, int]) -> None:
+        """Give the next leader a moment to apply an entry. It ignores a transfer before it has applied its own vote."""
+        replica, applied = self._host.find(asked[0]), Signal()
+        if replica is not None and replica.when_applied(asked[1], applied.send):
+            await applied.wait(CATCH_UP.seconds / 2)
 
     async def _spare(self, asked: tuple[ShardId, NodeId]) -> int:
         shard, node = asked
@@ -198,7 +209,7 @@ class ShardLeaders:
         replica = self._led(shard)
         if isinstance(command, Begin | Absorb):
             done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-            replica.propose(command, lambda outcome: None if done.done() else done.set_result(outcome))
+            replica.propose(command, partial(settle, done))
             outcome = await done
         elif command.serving_term != replica.state.serving_term:
             outcome = Outcome.REFUSED  # the log would refuse it too, but the tenure would end for nothing

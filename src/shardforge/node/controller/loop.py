@@ -33,7 +33,7 @@ from shardforge.cluster.members import (
     superseded,
 )
 from shardforge.cluster.placement import View
-from shardforge.cluster.plan import TRANSFER_SECONDS, History, Settings, plan_of
+from shardforge.cluster.plan import History, Settings, plan_of
 from shardforge.cluster.usage import Usage
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, DatabaseError
@@ -404,7 +404,7 @@ class ClusterController:
         self._look_for_room(sights.values())
         hurried = now - self._stepped_at < BALANCE_SECONDS
         view, reshaped = self.view(), self.map.busy
-        pending = {one.shard for one, began in self.history.transfers.items() if now - began <= TRANSFER_SECONDS}
+        pending = dict(self.history.transfers)
         known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard everybody yet
         due = known and (hurried or now - self._balanced_at > BALANCE_SECONDS)
         balancing = whole and (due or len(shards) == 2)  # the only data shard follows the controller at once
