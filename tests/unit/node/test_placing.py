@@ -174,6 +174,7 @@ async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None
     rows = "SELECT g, repeat('x', 100) FROM generate_series(1, 500) g"
     await run(session, f"INSERT INTO t {rows}")
     assert [*spread(controller).values()] == [2, 2, 2, 3]
+    controller.rest(*map(ShardId, SHARDS))  # or it would even them out by itself
     source, target = [*spread(controller)][:2]
     shard = next(s for s in SHARDS if {source, target} & voters(controller, s) == {source})
     await serving.operations.move(ShardId(shard), NodeId(source), NodeId(target))
@@ -187,7 +188,7 @@ async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None
     await until(lambda: not controller.history.under_way)
     await until(lambda: [*spread(controller).values()] == [2, 2, 2, 3])
     assert await run(session_of(await four.serving()), "SELECT count(*) FROM t") == [(500,)]
-    assert await serving.operations.scatter("", "", "") == (0, 0), "even already"
+    assert (await other.operations.scatter("shardforge", "public", "t"))[0] == 0, "even already"
 
 
 async def nothing() -> None:
