@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import json
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from shardforge.cli.cluster import ask_status
+from shardforge.ids import node_of_session
+from tests.e2e.machines import give, processes, runs
 from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
 
 pytestmark = pytest.mark.e2e
 
@@ -92,3 +97,36 @@ def _insist(server: ServerProcess, key: str, counter: int) -> None:
             pause.wait(0.02)
             continue
         return
+
+
+@pytest.mark.slow
+def test_the_processes_of_a_machine_have_each_others_changes_in_one_columnar_copy(tmp_path: Path) -> None:
+    settings = {
+        "SHARDFORGE_SHARDING_STRATEGY": "hash",
+        "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "2",
+        "SHARDFORGE_COLUMNS_WAIT_MS": "60000",
+    }
+    machine, rows = ServerProcess(tmp_path, settings=settings, arguments=("--processes", "2")), 70_000
+    machine.start()
+    try:
+        with ExitStack() as stack:
+
+            def client_of(node: int) -> psycopg.Connection | None:
+                client = stack.enter_context(machine.connect())
+                return client if node_of_session(client.info.backend_pid) == node else None
+
+            until(lambda: sum(node["alive"] for node in ask_status(f"127.0.0.1:{machine.port}")["nodes"]) == 2)
+            give(machine, 2, 2)
+            first, second = until(lambda: client_of(1)), until(lambda: client_of(2))
+            first.execute("CREATE TABLE sale (id int PRIMARY KEY, n int) WITH (autovacuum_enabled = false)")
+            first.execute("INSERT INTO sale SELECT generate_series(1, %s), 1", (rows,))
+            for turn, (writer, reader) in enumerate([(first, second), (second, first), (first, second)], 1):
+                writer.execute("UPDATE sale SET n = n + 1 WHERE id IN (1, 2, 3, 4, 5)")
+                assert reader.execute("SELECT sum(n) FROM sale").fetchall() == [(rows + 5 * turn,)]
+            [(read,)] = first.execute("SELECT seq_tup_read FROM pg_stat_user_tables").fetchall()
+            assert read < rows, "columns have answered"
+        assert len(list(tmp_path.rglob("columns"))) == 1
+    finally:
+        children = processes(machine)
+        machine.kill()
+        until(lambda: not any(map(runs, children.values())))
