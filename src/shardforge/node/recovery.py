@@ -27,7 +27,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId, Timestamp
 from shardforge.shard.bootstrap import joined_shards
 from shardforge.shard.command import WINDOW_ANCHOR, Window
 from shardforge.shard.description import described
-from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.descriptor import KEY_SPACE_START, ShardDescriptor
 from shardforge.shard.files import metadata_of
 from shardforge.shard.log import ShardLog
 from shardforge.shard.oracle.timestamps import WINDOW_US
@@ -136,7 +136,19 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
     survivors = sorted((one for one in survivors if one.shard.id not in gone), key=lambda one: one.shard.id)
     whole = existing(rows, [one.shard for one in survivors]) if rows else []
     missing = [shard for shard in whole if shard.id not in found]
+    if _has_gap([*(one.shard for one in survivors), *missing]):
+        raise StorageError("some shards are missing, and the meta shard's files do not say which", "XX001", hint=HINT)
     return Survey(directories[0], survivors, missing, damaged, directories)
+
+
+def _has_gap(shards: Iterable[ShardDescriptor]) -> bool:
+    """Whether some keys are in no shard. Shards may overlap, because a split may still be in a log."""
+    reached = KEY_SPACE_START
+    for span in sorted(shard.span for shard in shards):
+        if span.start > reached:
+            return True
+        reached = max(reached, span.end)
+    return False
 
 
 @contextmanager

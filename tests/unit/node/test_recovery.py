@@ -25,6 +25,7 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.store import open_store
+from tests.reshaping import settled
 
 CONFIG = replace(Config(), sharding=replace(Config().sharding, initial_shard_count=2))
 LOW, HIGH = b"h\x00\x00low", b"h\xff\x00high"
@@ -46,10 +47,12 @@ def test_everything_in_the_log_counts_but_changes_of_members() -> None:
         assert log.hard_state.term > 2
 
 
-async def write(path: Path, value: bytes) -> int:
+async def write(path: Path, value: bytes, *, mapped: bool = True) -> int:
     """Both shards of a node's directory get a row; made first if need be. The timestamp that was given last."""
     directory = DataDirectory.open(path, node_id=1, cluster_name="shardforge")
     store = await open_store(directory, CONFIG, SystemClock(), ThreadBlocking())
+    if mapped:
+        await settled(store)
     transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
     await transaction.lock([LOW, HIGH], LockStrength.UPDATE, WaitPolicy.BLOCK)
     for key in (LOW, HIGH):
@@ -113,6 +116,13 @@ def test_no_timestamp_is_given_twice_though_the_meta_shard_was_behind(tmp_path: 
     assert asyncio.run(read(behind)) == [b"new", b"new"]
     assert asyncio.run(write(behind, b"newer")) > newest
     assert asyncio.run(read(behind)) == [b"newer", b"newer"]
+
+
+def test_a_shard_that_is_missing_in_the_map_too_is_not_overlooked(tmp_path: Path) -> None:
+    asyncio.run(write(tmp_path, b"row", mapped=False))
+    shutil.rmtree(tmp_path / "shards" / "shard_002")
+    with pytest.raises(StorageError, match="some shards are missing"), recovery.survey(tmp_path, [], CONFIG):
+        pass
 
 
 def test_a_shard_without_a_replica_begins_empty_and_the_meta_shard_is_needed(tmp_path: Path) -> None:
