@@ -21,6 +21,7 @@ from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import encoding, jobs, sources
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.session.copy import bulk
+from shardforge.sql.session.session import Session
 from shardforge.txn.bulk import pieces
 from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, Held, run_scene, until
@@ -247,3 +248,41 @@ async def test_a_dropped_table_stays_until_a_hold_of_any_node_ends(cluster: Clus
     assert await holds.oldest(INFINITY) == INFINITY
     with pytest.raises(DatabaseError, match="not kept"):
         await holds.keep("backup", since, 60, versions=True)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE t SET n = n - 1",
+        "DELETE FROM t",
+        "CREATE UNIQUE INDEX ON t ((n + 1))",
+        "CREATE UNIQUE INDEX CONCURRENTLY ON t ((n + 1))",
+        "ALTER TABLE t ALTER n TYPE text",
+        "CREATE DATABASE copied TEMPLATE shardforge",
+    ],
+)
+@pytest.mark.slow
+@given_by(on_four_nodes)
+async def test_work_without_a_worker_makes_no_call_for_each_row(cluster: Cluster, *, statement: str) -> None:
+    client, access, rows = await cluster.session(BARE), cluster[BARE].services.access, 2000
+    await client.run(FILL.replace(str(ROWS), str(rows)))
+    before = access.calls
+    await client.run(statement)
+    assert access.calls - before < rows / 5
+    if "DATABASE" in statement:
+        session = Session(cluster[FOLLOWER].instance, user="shardforge", database="copied")
+        assert (await session.execute("SELECT count(*) FROM t"))[0] == [(rows,)]
+        await session.close()
+
+
+@given_by(on_four_nodes)
+async def test_a_copy_beside_other_rows_makes_no_call_for_each_row(
+    cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.undo()
+    monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
+    client, access, rows = await cluster.session(BARE), cluster[BARE].services.access, 1000
+    await client.run(FILL, "CREATE TABLE child (id serial PRIMARY KEY, name text UNIQUE, parent int REFERENCES t)")
+    lines, before = "".join(f"name {row}\t{row % ROWS + 1}\n" for row in range(rows)), access.calls
+    await copied(cluster.direct(BARE), "COPY child (name, parent) FROM STDIN", lines)
+    assert access.calls - before < rows / 10

@@ -11,7 +11,7 @@ from shardforge.shard.leader.messages import Location, MovedError
 from shardforge.shard.leader.rollcall import Claim
 from shardforge.txn.transaction import Transaction
 
-KEYS_A_PAGE: Final = 5_000
+KEYS_A_PAGE: Final = 4_000
 """So many locks are looked at for one answer."""
 
 

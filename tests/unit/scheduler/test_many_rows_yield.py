@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
 from shardforge.keys import prefix_end
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn import feed, subscription
-from tests.inprocess import failure, run, running_node, session_of
+from tests.inprocess import MEMORY, failure, run, running_node, session_of
 from tests.peers import until
+from tests.sim.scenes import run_scene
 from tests.yields import loops_without_yield
 
 pytestmark = pytest.mark.interpreted  # a compiled module has no lines
@@ -46,13 +49,17 @@ CASES = {
 
 
 async def filled(node, statements=""):
-    session = session_of(node)
+    session = await filled_by(session_of(node), statements)
+    await settled(node)
+    return session
+
+
+async def filled_by(session, statements):
     await run(session, "SET shardforge.columnar = off")
     await run(session, "CREATE TABLE t (id int PRIMARY KEY, k int)")
     await run(session, f"INSERT INTO t SELECT g, 0 FROM generate_series(1, {ROWS}) g")
     for statement in filter(None, statements.split("; ")):
         await run(session, statement)
-    await settled(node)
     return session
 
 
@@ -66,6 +73,26 @@ async def test_no_loop_goes_over_all_rows(name):
     async with running_node() as node:
         session = await filled(node, before)
         assert await loops_without_yield(run(session, statement), ROWS) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["row locks", "ON DELETE CASCADE", "ROLLBACK TO", "ROLLBACK", "what was read"])
+def test_nor_does_one_between_a_node_and_the_leader(name):
+    before, statement = CASES[name]
+
+    async def scene(cluster):
+        session = await filled_by(cluster.direct(4), before)
+        await asyncio.sleep(1)
+        assert await loops_without_yield(run(session, statement), ROWS) == []
+
+    run_scene(scene, nodes=4, shards=1)
+
+
+async def test_a_new_leader_takes_over_a_large_transaction():
+    async with running_node(replace(MEMORY, sql=replace(MEMORY.sql, transaction_stream_size=1))) as node:
+        session = await filled(node, "BEGIN; UPDATE t SET k = 1")
+        node.services.leaders.renew(node.services.leaders.led[1])
+        assert await loops_without_yield(run(session, "COMMIT"), ROWS) == []
 
 
 @pytest.mark.parametrize("remembered", [10, 2 * ROWS])

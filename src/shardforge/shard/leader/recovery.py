@@ -19,7 +19,7 @@ from shardforge.storage.files import failure
 from shardforge.storage.past_damage import read_past
 from shardforge.storage.sst.writer import read_pairs
 
-INTENTS_A_TURN = 5_000
+INTENTS_A_TURN = 2_000
 
 log = logging.getLogger("shardforge.store")
 

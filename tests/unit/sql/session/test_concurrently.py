@@ -11,15 +11,14 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
-from shardforge.shard.leader.marks import PendingCommit
-from shardforge.sql.bulk import jobs, sources
+from shardforge.shard.leader.leader import Leader
+from shardforge.sql.bulk import jobs
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.backfill.by_rows import row_writer
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes import concurrently
 from shardforge.sql.session.commands.ddl_context import begin_ddl
 from shardforge.sql.session.session import Session
-from shardforge.txn.commit import CommitProcess
 from tests.asynchronous import given_by
 from tests.beside_writers import described, indexes_agree, nothing_is_held, stored
 from tests.inprocess import failure, run, running_node, session_of
@@ -94,6 +93,7 @@ async def test_an_index_made_of_files_beside_writers_has_it_too(
     assert len(by_files) > 3
 
 
+@pytest.mark.interpreted
 @given_by(play)
 async def test_a_run_waits_for_a_commit_on_the_last_row_of_the_run_before(
     node: Node, session: Session, *, by_files: list[int], monkeypatch: pytest.MonkeyPatch
@@ -102,11 +102,11 @@ async def test_a_run_waits_for_a_commit_on_the_last_row_of_the_run_before(
     table = await described(session, "items")
     decode = row_writer(Ddl(begin_ddl(session)), table).decode
     await session.rollback()
-    fill_run, copies, validate, wait_for = (
+    fill_run, copies, propose, wait_for = (
         by_workers._fill_run,
         by_workers.engine_copies,
-        CommitProcess._validate,
-        sources.wait_for,
+        Leader.propose,
+        Leader.wait_for,
     )
     under_way, copying = asyncio.Event(), asyncio.Event()
     updates: list[asyncio.Task[object]] = []
@@ -117,31 +117,32 @@ async def test_a_run_waits_for_a_commit_on_the_last_row_of_the_run_before(
             [rows, *_] = await stored(node, table)
             last = decode(rows[end.removesuffix(b"\0")])[0]
             copying.clear()
-            monkeypatch.setattr(CommitProcess, "_validate", held)
+            monkeypatch.setattr(Leader, "propose", held)
             updates.append(
                 asyncio.create_task(run(session_of(node), f"update items set n = {VALUES} where id = {last}"))
             )
             await under_way.wait()
         return end
 
-    async def held(commit: CommitProcess) -> None:
-        monkeypatch.setattr(CommitProcess, "_validate", validate)
+    def held(*arguments: Any) -> None:
+        """The commit has its marks and its timestamp."""
+        monkeypatch.setattr(Leader, "propose", propose)
         under_way.set()
-        await copying.wait()
-        await validate(commit)
+        updates.append(asyncio.create_task(copying.wait()))
+        updates[-1].add_done_callback(lambda _: propose(*arguments))
 
     async def copied(*arguments: Any) -> object:
         found = await copies(*arguments)
         copying.set()
         return found
 
-    async def waited(commit: PendingCommit) -> None:
+    async def waited(*arguments: Any) -> bool:
         copying.set()
-        await wait_for(commit)
+        return await wait_for(*arguments)
 
     monkeypatch.setattr(by_workers, "_fill_run", filled)
     monkeypatch.setattr(by_workers, "engine_copies", copied)
-    monkeypatch.setattr(sources, "wait_for", waited)
+    monkeypatch.setattr(Leader, "wait_for", waited)
     await run(session, CREATE)
     await asyncio.gather(*updates)
     assert len(by_files) > 1
@@ -350,8 +351,8 @@ async def test_a_batch_that_meets_a_locked_row_holds_no_other_row(node: Node, se
         await run(holder, sql)
     building = asyncio.create_task(run(session, CREATE))
     assert node.instance is not None
-    locks = node.instance.store.locks
-    await until(lambda: not all(granted for *_, granted in locks.entries()))
+    leaders = node.instance.store.services.leaders.led.values()
+    await until(lambda: any(leader.locks.waiting for leader in leaders))
     await run(writer, "set lock_timeout = 1")
     await run(writer, "update items set n = 1 where id < 100")
     await run(holder, "commit")
