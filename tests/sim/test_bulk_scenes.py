@@ -257,7 +257,7 @@ async def test_a_dropped_table_stays_until_a_hold_of_any_node_ends(cluster: Clus
         "DELETE FROM t",
         "CREATE UNIQUE INDEX ON t ((n + 1))",
         "CREATE UNIQUE INDEX CONCURRENTLY ON t ((n + 1))",
-        "ALTER TABLE t ALTER n TYPE text",
+        "ALTER TABLE t ALTER n TYPE text USING n + 1",
         "CREATE DATABASE copied TEMPLATE shardforge",
     ],
 )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import closing
 from dataclasses import replace
 
@@ -12,8 +11,8 @@ from shardforge.keys import prefix_end
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn import feed, subscription
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.pairs import pair
 from tests.peers import until
-from tests.sim.scenes import run_scene
 from tests.yields import loops_without_yield
 
 pytestmark = pytest.mark.interpreted  # a compiled module has no lines
@@ -49,17 +48,13 @@ CASES = {
 
 
 async def filled(node, statements=""):
-    session = await filled_by(session_of(node), statements)
-    await settled(node)
-    return session
-
-
-async def filled_by(session, statements):
+    session = session_of(node)
     await run(session, "SET shardforge.columnar = off")
     await run(session, "CREATE TABLE t (id int PRIMARY KEY, k int)")
     await run(session, f"INSERT INTO t SELECT g, 0 FROM generate_series(1, {ROWS}) g")
     for statement in filter(None, statements.split("; ")):
         await run(session, statement)
+    await settled(node)
     return session
 
 
@@ -77,15 +72,12 @@ async def test_no_loop_goes_over_all_rows(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["row locks", "ON DELETE CASCADE", "ROLLBACK TO", "ROLLBACK", "what was read"])
-def test_nor_does_one_between_a_node_and_the_leader(name):
+async def test_nor_does_one_between_a_node_and_the_leader(name):
     before, statement = CASES[name]
-
-    async def scene(cluster):
-        session = await filled_by(cluster.direct(4), before)
-        await asyncio.sleep(1)
+    async with pair() as nodes:
+        session = await filled(nodes.other, before)
+        await settled(nodes.node)
         assert await loops_without_yield(run(session, statement), ROWS) == []
-
-    run_scene(scene, nodes=4, shards=1)
 
 
 async def test_a_new_leader_takes_over_a_large_transaction():
