@@ -33,7 +33,7 @@ BY_HAND_SECONDS = 600.0
 SPLIT_SECONDS = BY_HAND_SECONDS + SURVEY.seconds + CUT.seconds + 60
 """How long it takes at most."""
 BUSY_LOOKS = 4
-"""A shard is split after it has been overloaded for this many rounds in a row."""
+"""A shard is split after it has been overloaded for this many rounds. Each calm round takes one off."""
 FIRST_BUSY_LOOKS = 15
 """A cluster's only shard waits for so many: a burst is not worth commits over several shards from then on."""
 
@@ -85,7 +85,8 @@ class ShardSplitter:
 
     def _too_busy(self, shards: Sequence[ShardState]) -> list[ShardState]:
         found = overloaded(self._controller.view(), shards, self._config.max_shard_load)
-        self._busy = {shard.id: self._busy.get(shard.id, 0) + 1 for shard in found}
+        calm = {shard: count - 1 for shard, count in self._busy.items() if count > 1}
+        self._busy = calm | {shard.id: self._busy.get(shard.id, 0) + 1 for shard in found}
         looks = BUSY_LOOKS if len(shards) > 2 else FIRST_BUSY_LOOKS
         waiting = {*self._rests, *self._controller.history.under_way}
         return [one for one in found if self._busy[one.id] >= looks and not one.occupied and one.id not in waiting]
