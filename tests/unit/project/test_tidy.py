@@ -101,6 +101,7 @@ DOORS = {
         "sql/columnar/filling.py",
         "sql/columnar/overlays.py",
         "sql/columnar/queries.py",
+        "sql/columnar/sharing.py",
         "sql/columnar/table_copy.py",
         "sql/session/copy/columns.py",
         "storage/rows/key_order.py",

@@ -194,7 +194,7 @@ class ColumnarCopy:
                     await self._fill(table, snapshot)
         except Exception as error:
             self._failed_at[number] = self.now()
-            if not _is_expected(error):
+            if not is_expected(error):
                 raise
             log.info("table %s was not copied to columns: %s", table.name, logged(error))
 
@@ -269,7 +269,7 @@ class ColumnarCopy:
             try:
                 await self._fold(database, copy, await self._while_defined(copy))
             except Exception as error:
-                if not _is_expected(error):
+                if not is_expected(error):
                     raise
                 log.debug("the columns of table %s rest: %s", copy.table.name, logged(error))
                 self._release(number)
@@ -320,7 +320,7 @@ class ColumnarCopy:
             try:
                 await self._database.write(partial(drop, number))
             except Exception as error:
-                if not _is_expected(error):
+                if not is_expected(error):
                     raise
                 log.info("table %d stays in the columnar copy: %s", number, logged(error))
 
@@ -363,7 +363,7 @@ class ColumnarCopy:
             return database, await database.reader(overlays)
 
 
-def _is_expected(error: Exception) -> bool:
+def is_expected(error: Exception) -> bool:
     """Whether an error is one that the copy may meet, and no bug."""
     if isinstance(error, DatabaseError | NotCopiedError):
         return True

@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from msgspec import Struct
 
 from shardforge.config import ColumnsConfig
-from shardforge.errors import ConsensusError, NetworkError
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.ports import Clock
 from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.columnar.copy import RETRY_SECONDS, ColumnarCopy
+from shardforge.sql.columnar.copy import RETRY_SECONDS, ColumnarCopy, is_expected
 from shardforge.sql.columnar.database import RESULT_BYTES
 from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, View, Viewer, logged
@@ -154,8 +154,6 @@ class CopyService:
         return Piece(done=True)
 
     async def _produce(self, query: Query, pieces: asyncio.Queue[Piece]) -> None:
-        import duckdb
-
         async def view() -> View:
             return query.view
 
@@ -171,7 +169,9 @@ class CopyService:
                     data = _packed(batch)
                     for at in range(0, len(data), MESSAGE_BYTES):
                         await pieces.put(Piece(data[at : at + MESSAGE_BYTES], at + MESSAGE_BYTES >= len(data)))
-        except (duckdb.Error, NotCopiedError) as error:
+        except Exception as error:
+            if isinstance(error, DatabaseError) or not is_expected(error):
+                raise
             await pieces.put(Piece(refusal=(str(error), getattr(error, "kind", "an error in DuckDB"))))
 
     async def _cancel(self, sender: int, number: int) -> None:
