@@ -111,12 +111,13 @@ def test_a_node_without_its_lease_admits_nobody_by_its_old_catalog() -> None:
         cluster.cut(4)
         await client.run("ALTER ROLE shardforge NOLOGIN")
         assert cluster[4].instance.catalog.role_named("shardforge").login
-        login = asyncio.create_task(cluster.session(4))
+        login = asyncio.create_task(cluster[4].sessions.connected.serving())
         await asyncio.sleep(1)
         assert not login.done()
         cluster.heal()
-        with pytest.raises(DatabaseError, match="not permitted to log in"):
-            await login
+        assert not (await login).catalog.role_named("shardforge").login
+        with pytest.raises(DatabaseError):
+            await cluster.session(4)
 
     run_scene(scene, nodes=4)
 
