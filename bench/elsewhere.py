@@ -2,7 +2,7 @@
 
     python -m bench.elsewhere [--rows 100000] [--rounds 5]
 
-Four nodes with defaults; the shard with the rows is moved off the client's node. Two conditions that one row in a
+Four nodes; the shard with the rows is moved off the client's node. Two conditions that one row in a
 thousand passes: a comparison, which the shard's node evaluates, and a cast to text, for which all rows are sent.
 Printed are the median time of a count, and the processor time that it takes of the client's node and of the others.
 """
@@ -32,7 +32,7 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=100_000)
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
-    nodes = [start_shardforge()]
+    nodes = [start_shardforge(settings={"SHARDFORGE_SHARDING_REST_SEC": "600"})]  # or the shard soon moves back
     try:
         _load(nodes[0], options.rows)
         for _ in range(NODES - 1):

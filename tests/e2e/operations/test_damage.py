@@ -159,7 +159,7 @@ def test_writes_go_on_when_a_compaction_finds_damage_where_the_shard_is_led(clus
 
 
 @pytest.mark.parametrize("files", ["data/*.sst", "data/MANIFEST-*", "wal"])
-def test_the_leading_node_repairs_the_catalog_and_goes_on_leading(cluster: ClusterProcesses, files: str) -> None:
+def test_the_controller_repairs_the_catalog_and_goes_on_leading(cluster: ClusterProcesses, files: str) -> None:
     serving = cluster.serving()
     other = next(number for number in cluster.nodes if number != serving)
     folder = cluster.nodes[serving].data / "shards/shard_000"

@@ -133,7 +133,7 @@ async def test_deletes_go_on_after_a_flush_that_found_no_room(tmp_path: Path) ->
         async with store_on(disk) as store:
             await commit(store, b"h kept", value)
             await commit(store, b"h gone", b"small")
-            replica = store.router.shard_of(b"h kept").replica
+            replica = store.router.shard_of(b"h kept").leader.replica
             fill(disk)
             with pytest.raises(Exception, match="No space left"):
                 replica.engine._database.flush(wait=True)
@@ -155,7 +155,7 @@ async def test_a_value_that_finds_no_room_in_the_log_is_refused_and_keeps_nobody
             assert await store.coordinator.read_latest(b"h large") is None
 
 
-def test_a_cluster_goes_on_when_the_disk_of_its_leading_node_is_full(tmp_path: Path) -> None:
+def test_a_cluster_goes_on_when_the_disk_of_its_controller_is_full(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path)
     with small_disk(tmp_path / "n1") as disk:
         try:
