@@ -1,6 +1,6 @@
 """A scan's condition evaluated both ways.
 
-As the leading node does, and by its remote filter, as the node of a shard does.
+As the client's node does, and by its remote filter, as the node of a shard does.
 """
 
 from __future__ import annotations

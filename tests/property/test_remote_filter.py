@@ -1,6 +1,6 @@
 """Remote filters.
 
-A shard leaves out exactly what the leading node would, and any bytes are a remote filter or an error.
+A shard leaves out exactly what the client's node would, and any bytes are a remote filter or an error.
 """
 
 from __future__ import annotations

@@ -80,7 +80,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 
 def make_tables(cluster: ClusterProcesses) -> None:
-    """Begin again where the leading node changes meanwhile, as on a busy machine."""
+    """Begin again where the controller changes meanwhile, as on a busy machine."""
     for left in reversed(range(ATTEMPTS)):
         try:
             with cluster.connect() as connection:

@@ -346,7 +346,9 @@ async def test_a_node_can_tell_of_a_replica_that_is_closed(tmp_path):
     store = await open_store(data, Config(), SystemClock(), blocking)
     replica = store.router.shard_of(A).leader.replica
     await replica.close()
-    sizes = {shard.shard: shard.bytes for shard in report_of(store.services, Meter(1, SystemClock()), "", "", "").shards}
+    sizes = {
+        shard.shard: shard.bytes for shard in report_of(store.services, Meter(1, SystemClock()), "", "", "").shards
+    }
     assert sizes[replica.id] == 0
     assert store.host.unwritten_bytes() >= 0
     await store.close()

@@ -195,11 +195,13 @@ class _Page:
             if self._walk is None:
                 self._walk = self._leader.engine.walk(mvcc.history_span(low, high)[1], thorough=versions.stuck)
             versions.aim(low, high)
-            rows = versions.read(self._walk, self._leader.gaps, min(self._most - len(found), self._rows_left))
+            rows = versions.read(
+                self._walk, self._leader.gaps, min(self._most - len(found), self._rows_left, self._sifted_left)
+            )
             low, high = (low, versions.end) if self._reverse else (versions.start, high)
             self._sifted_left -= len(rows)
-            for _, value in rows:
-                self._bytes_left -= len(value)
+            for key, value in rows:
+                self._bytes_left -= len(key) + len(value)
             if passes is not None:
                 rows = [row for row in each(rows) if passes(row[0], row[1])]
             self._rows_left -= len(rows)

@@ -1,4 +1,4 @@
-"""A statement that changes nothing holds no lock and waits for none, at the leading node and at another."""
+"""A statement that changes nothing holds no lock and waits for none, at the leader's node and at another."""
 
 from __future__ import annotations
 

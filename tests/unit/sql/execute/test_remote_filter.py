@@ -6,24 +6,25 @@ Which conditions travel, what becomes of values, whose rows pass, and where a pa
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
-from shardforge.ids import ShardId, Timestamp
-from shardforge.shard.remote import service
-from shardforge.shard.remote.calls import Head, Scanned, ScanSpans
-from shardforge.shard.remote.service import RemoteFilters, ShardService
+from shardforge.adapters.clock import SystemClock
+from shardforge.config import Config
+from shardforge.ids import Timestamp
+from shardforge.shard.leader import reads
+from shardforge.shard.leader.messages import ScanSpans
+from shardforge.shard.leader.reads import RemoteFilters
 from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.pushable import PUSHABLE, is_pushable, is_quick_pattern
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.pgdata import procs
 from shardforge.storage import mvcc
-from shardforge.storage.gaps import Gaps
-from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation
 from shardforge.txn.remote_filter import RemoteFilter
+from shardforge.txn.store import open_store
+from tests.inline import Inline
 from tests.inprocess import run, running_node, session_of
 from tests.remote_filters import Scan
 
@@ -169,39 +170,22 @@ def test_rows_of_tables_that_share_a_span_are_told_apart() -> None:
 # ---- a page ----------------------------------------------------------------------------------------
 
 ROWS = 10_000
-SERVING_TERM = 9
 SPANS = [(b"h000000", b"h004000"), (b"h004000", b"i")]
 
 
-def served(remote_filters: RemoteFilters) -> ShardService:
-    """A service of one replica, whose rows have the numbers 0 to 999 over and over."""
-    engine = MemoryEngine()
-    engine.write([mvcc.put_version(b"h%06d" % n, 5, b"%d" % (n % 1000)) for n in range(ROWS)])
-    replica = SimpleNamespace(
-        engine=engine,
-        failure=None,
-        gaps=Gaps(),
-        state=SimpleNamespace(serving_term=SERVING_TERM, index=3),
-        descriptor=SimpleNamespace(epoch=1),
-    )
-    host = SimpleNamespace(find=lambda _: replica)
-    network = SimpleNamespace(serve=lambda *_: None)
-    return ShardService(host, network, remote_filters)  # type: ignore[arg-type]
-
-
-async def pages(remote_filters: RemoteFilters, *, reverse: bool, rows_max: int = 4_096) -> list[Scanned]:
+async def pages(remote_filters: RemoteFilters, *, reverse: bool, rows_max: int = 4_096) -> list[list[bytes]]:
+    """The keys in each answer of a leader whose rows have the numbers 0 to 999 over and over."""
+    store = await open_store(None, Config(), SystemClock(), Inline())
+    shard, store.services.leaders.remote_filters = store.router.shard_of(b"h"), remote_filters
+    shard.leader.engine.write([mvcc.put_version(b"h%06d" % n, 5, b"%d" % (n % 1000)) for n in range(ROWS)])
     found, rest = [], list(reversed(SPANS) if reverse else SPANS)
-    serving = served(remote_filters)
     while rest:
-        call = ScanSpans(Head(ShardId(1), SERVING_TERM, 1, 3), rest, Timestamp(9), reverse, rows_max, b"remote filter")
-        page = await serving.answer(call)
-        assert isinstance(page, Scanned)
-        found.append(page)
-        if page.position < 0:
-            break
-        start, end = rest[page.position]
-        rest = rest[page.position :]
-        rest[0] = (start, page.bound) if reverse else (page.bound + b"\x00", end)
+        page = await shard.ask(ScanSpans(rest, Timestamp(9), reverse, ROWS, rows_max, b"remote filter"))
+        found.append([key for rows, _ in page.parts for key, _ in rows])
+        for place, (_, reached) in enumerate(page.parts):
+            rest[place] = (rest[place][0], reached) if reverse else (reached, rest[place][1])
+        rest = [(start, end) for start, end in rest if start < end]
+    await store.close()
     return found
 
 
@@ -214,29 +198,29 @@ def test_a_page_ends_with_what_is_read_for_it(reverse: bool) -> None:
         return value == b"7"
 
     found = asyncio.run(pages(lambda _: rare, reverse=reverse))
-    rows = [key for page in found for key, _, _ in page.rows]
+    rows = [key for page in found for key in page]
     expected = [b"h%06d" % n for n in range(7, ROWS, 1000)]
     assert rows == (expected[::-1] if reverse else expected)
     assert len(read) == ROWS, "each once"
-    assert len(found) == -(-ROWS // service.SIFTED_ROWS_MAX)
-    assert not asyncio.run(pages(lambda _: lambda key, value: False, reverse=reverse))[0].rows
+    assert len(found) == -(-ROWS // reads.SIFTED_ROWS_MAX)
+    assert not asyncio.run(pages(lambda _: lambda key, value: False, reverse=reverse))[0]
 
 
 def test_only_rows_that_pass_count() -> None:
     found = asyncio.run(pages(lambda _: lambda key, value: value == b"7", reverse=False, rows_max=2))
-    assert sum(len(page.rows) for page in found) == ROWS // 1000
-    assert max(len(page.rows) for page in found) == 2
+    assert sum(len(page) for page in found) == ROWS // 1000
+    assert max(len(page) for page in found) == 2
 
 
 def test_bytes_of_rows_that_do_not_pass_end_a_page_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "SIFTED_BYTES_MAX", 1_000)
-    found = asyncio.run(pages(lambda _: lambda key, value: False, reverse=False))
+    monkeypatch.setattr(reads, "SIFTED_BYTES_MAX", 1_000)
+    found = asyncio.run(pages(lambda _: lambda key, value: False, reverse=False, rows_max=1))
     assert ROWS * 8 // 1_000 < len(found) < ROWS * 10 // 1_000 + 2
 
 
 def test_where_a_remote_filter_cannot_be_read_all_rows_are_sent() -> None:
     found = asyncio.run(pages(read_remote_filter, reverse=False))
-    assert sum(len(page.rows) for page in found) == ROWS
+    assert sum(len(page) for page in found) == ROWS
 
 
 def test_a_remote_filter_is_made_once_and_only_if_it_is_asked_for() -> None:

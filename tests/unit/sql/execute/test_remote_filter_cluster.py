@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
 import psycopg
 import pytest
-from msgspec import Struct
 
 from shardforge.config import Config
 from shardforge.ids import NodeId, ShardId
-from shardforge.shard.remote.calls import Answer, Call, Scanned
-from shardforge.shard.remote.service import ShardService
+from shardforge.shard.access import Shard
+from shardforge.shard.leader.messages import Answer, Call, Scanned
 from shardforge.testing import Cluster, cluster
 
 ROWS = 10_000
@@ -24,36 +23,33 @@ DATA = ShardId(1)
 SETTLED_SECONDS_MAX = 60.0
 Connection = psycopg.Connection[Any]
 
+pytestmark = pytest.mark.interpreted
+
 
 class Sent:
     """What nodes answer to scans of shards that they lead."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.rows = self.pages = self.bytes = 0
-        answer = ShardService._answer
+        ask = Shard.ask
 
-        def counted(service: ShardService, call: Call) -> Answer | Awaitable[Answer]:
-            found = answer(service, call)
-            return self._count(call, found) if isinstance(found, Struct) else later(call, found)
+        async def counted(shard: Shard, call: Call) -> Answer:
+            found = await ask(shard, call)
+            if isinstance(found, Scanned) and shard.id == DATA:
+                rows = [row for some, _ in found.parts for row in some]
+                self.pages += 1
+                self.rows += len(rows)
+                self.bytes += sum(len(key) + len(value) for key, value in rows)
+            return found
 
-        async def later(call: Call, found: Awaitable[Answer]) -> Answer:
-            return self._count(call, await found)
-
-        monkeypatch.setattr(ShardService, "_answer", counted)
-
-    def _count(self, call: Call, found: Answer) -> Answer:
-        if isinstance(found, Scanned) and call.head.shard == DATA:
-            self.pages += 1
-            self.rows += len(found.rows)
-            self.bytes += sum(len(key) + len(value) for key, _, value in found.rows)
-        return found
+        monkeypatch.setattr(Shard, "ask", counted)
 
     def clear(self) -> None:
         self.rows = self.pages = self.bytes = 0
 
 
-def off_the_leading_node(made: Cluster) -> None:
-    """Move the data's shard so that the leading node has no voter of it, and another node leads it."""
+def off_the_controller(made: Cluster) -> None:
+    """Move the data's shard so that the controller has no voter of it, and another node leads it."""
     node = made._running[made.serving]
     assert node.operations is not None
     deadline = time.monotonic() + SETTLED_SECONDS_MAX
@@ -92,7 +88,7 @@ def far() -> Iterator[Cluster]:
             connection.execute("INSERT INTO g SELECT i % 10, i, i % 100 FROM generate_series(1, 3000) i")
             connection.execute("INSERT INTO h SELECT i % 10, i FROM generate_series(1, 3000) i")
             connection.execute("ALTER TABLE t ADD COLUMN late int DEFAULT 5, DROP COLUMN n")
-        off_the_leading_node(made)
+        off_the_controller(made)
         yield made
 
 
