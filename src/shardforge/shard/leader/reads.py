@@ -152,7 +152,7 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Answer:
             if not page.quiet and leader.pending.visible_in(start, end, call.timestamp):
                 page.close()
                 low, high, values = await _settled_part(leader, start, end, call.timestamp, call.reverse)
-                overlay = sorted(values.items(), reverse=not call.reverse)
+                overlay = sorted([page.sifted(write) for write in each(values.items())], reverse=not call.reverse)
             rows, reached = page.read(low, high)
             parts.append((overlaid(rows, overlay, reached, call.reverse) if overlay else rows, reached))
             if page.is_full:
@@ -182,6 +182,11 @@ class _Page:
     @property
     def is_full(self) -> bool:
         return self._rows_left <= 0 or self._sifted_left <= 0 or self._bytes_left <= 0
+
+    def sifted(self, write: KeyValue) -> KeyValue:
+        """A committed write that is not in the engine. One that fails the filter only hides the row below it."""
+        key, value = write
+        return write if value is None or self._passes is None or self._passes(key, value) else (key, None)
 
     def read(self, low: bytes, high: bytes) -> tuple[list[Pair], bytes]:
         """The first rows of a span, and the bound up to which it was read."""
