@@ -76,7 +76,7 @@ STRETCH = 3
 """Elections begin this many times later than leases end: a loop may be busy with one long step (a commit of a hundred
 thousand rows), and an election costs every session."""
 LARGE_BYTES = 1 << 20
-TOLD_EVERY_US = 10_000
+TOLD_EVERY_US = 50_000
 """How late other members hear that an entry is committed, unless somebody is about to read it there."""
 INFLIGHT_BYTES_MAX = 4 << 20
 """Entries on the way to one follower: heartbeats share the connection, and must not wait behind much."""

@@ -39,8 +39,9 @@ from shardforge.storage.files import Files, OsFiles, failure, write_whole
 from shardforge.storage.rocksdb.engine_folders import DATA, interrupted, put_in_place
 from shardforge.storage.space import Disk
 
-FORMAT_VERSION: Final = 2
-"""The newest that is known. In format 2, metadata.toml names the engine's folder, and logs tell where a write began. A
+FORMAT_VERSION: Final = 3
+"""The newest that is known. In format 3, logs hold roll calls and rosters.
+From format 2 on, metadata.toml names the engine's folder, and logs tell where a write began. A
 shard gets it when it is opened; cluster.toml and node.toml are as in format 1."""
 _OURS: Final = frozenset(("cluster", "shards", "logs", "lost+found"))
 _LEFTOVERS: Final = (".draft", ".removed")
@@ -399,7 +400,7 @@ class DataDirectory:
     def engine_folder(self, shard_id: int) -> tuple[Path, bool]:
         """The shard's folder `data`, once it has the files that count, and whether the log may not begin behind it yet.
 
-        From here on versions that know format 1 only refuse the shard.
+        From here on versions that know only earlier formats refuse the shard.
         """
         path = self.shard(shard_id).path
         if begun := interrupted(path):

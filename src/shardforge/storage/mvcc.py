@@ -38,8 +38,6 @@ _DESCRIPTION_KEY: Final = b"d"
 _KEPT_KEY: Final = b"k"
 LEDGER_KEY: Final = b"l"
 _MEMBERSHIP_KEY: Final = b"m"
-KEPT_SPAN: Final = (_KEPT_KEY, _KEPT_KEY + b"\x00")
-"""The engine's span that holds the timestamp from which on readers find all that they need."""
 FRAGMENTS: Final = (b"p", b"q")
 """The engine's span that holds all fragments of large values."""
 _TOP: Final = (1 << 64) - 1
@@ -143,11 +141,6 @@ def has_piece(outline: Outline, first: bytes, number: int) -> bool:
 def pieces_of(start: bytes, end: bytes) -> tuple[bytes, bytes]:
     """The engine's span that holds the pieces of files whose first key is in [start, end)."""
     return b"f" + start, b"f" + end
-
-
-def pieces_named(name: bytes) -> tuple[bytes, bytes]:
-    """The engine's span that holds the pieces of one file."""
-    return b"f" + name, b"f" + name + _pack_u32((1 << 32) - 1)
 
 
 def fragment_key(term: int, name: bytes, number: int) -> bytes:
@@ -356,11 +349,6 @@ def intents(reader: Reader, start: bytes, end: bytes, *, reverse: bool = False) 
     """The intents on keys of the span, in key order, or against it."""
     for engine_key, data in reader.scan(b"i" + start, b"i" + end, reverse=reverse):
         yield Intent(engine_key[1:], data)
-
-
-def is_passing(engine_key: bytes) -> bool:
-    """Whether it is the key of an intent or a record, or a bound of a span of them."""
-    return engine_key[:1] in (b"i", b"c")
 
 
 def records(reader: Reader, start: bytes, end: bytes) -> Iterator[Record]:

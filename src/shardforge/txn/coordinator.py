@@ -157,10 +157,6 @@ class Coordinator:
         """Whether nobody can have declared this process dead, so that it knows every definition in force."""
         return self._serves()
 
-    async def wait_serving(self) -> None:
-        """Return when it `serves`. Raises 57P01, 57P03."""
-        await self.membership.wait()
-
     def newest_now(self, key: bytes) -> Entry | None:
         """The newest committed version, if that is known without waiting."""
         leader = self.router.shard_of(key).leader
