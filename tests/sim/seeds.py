@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import os
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from shardforge.sim.run import simulate
 
 TRIES = int(os.environ.get("SIM_TRIES", "60"))
+HEAL_SECONDS = 30
+"""A broken build may never heal, and every virtual second of waiting for it costs processor time."""
 
 
+@patch("shardforge.sim.run.HEAL_SECONDS", HEAL_SECONDS)
 def assert_noticed(first_seed: int = 0, *, minutes: float = 0.25, by: str = "", **how: Any) -> None:
     """Search for a violation that has the words `by`. `pytest -rP` tells which seed has found it.
 

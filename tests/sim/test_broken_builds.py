@@ -16,7 +16,6 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.locks import LockTable
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.log import MemoryLog
-from shardforge.sim import run
 from shardforge.sim.workloads.queue import TAKEN_TWICE
 from shardforge.sql.catalog.following import FollowerCatalog
 from shardforge.sql.execute.constraints import deferrable_keys
@@ -124,5 +123,5 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
 @pytest.mark.interpreted
 def test_a_broken_build_is_noticed(name: str) -> None:
     how, broken = MUTANTS[name]
-    with broken, patch.object(run, "HEAL_SECONDS", 20):
+    with broken:
         assert_noticed(**{"minutes": 0.08, "faults": (), **how})

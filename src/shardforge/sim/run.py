@@ -37,7 +37,7 @@ THINK_SECONDS = (0.005, 0.1)
 STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much counts as hung.
 HEAL_SECONDS = 90.0
 JUDGE_SECONDS = 10.0
-LOOK_SECONDS = 0.1
+COMPARE_SECONDS = 0.45
 SLICE_LOOKS = (2_000, 6, 2_000, 60)
 """Yield points in a time slice, by seed: some runs switch amid nearly every statement, and others seldom."""
 PAUSE_SECONDS_MAX = 0.01
@@ -260,7 +260,7 @@ class _Simulation:
         end = loop.time() + HEAL_SECONDS
         wrong = self._differences()
         while wrong and loop.time() < end:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(COMPARE_SECONDS)
             wrong = self._differences()
         self._report.violations += wrong
 

@@ -18,7 +18,7 @@ from shardforge.keys import colocated_boundary
 from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.sim.cluster import FACTOR, STEADY, SimNode, end_all
 from shardforge.sim.network import Parcel
-from shardforge.sim.run import HEAL_SECONDS, LOOK_SECONDS, play
+from shardforge.sim.run import HEAL_SECONDS, play
 from shardforge.sim.world import World
 
 HASHES = 1 << 16
@@ -26,6 +26,7 @@ ACCOUNTS = 1_000_000
 CLIENTS = 2
 """Each node has so many, and they do not think between their transactions."""
 PHASE_SECONDS = 0.5
+LOOK_SECONDS = 0.1
 _READ = "SELECT balance FROM account WHERE id = $1::int"
 _ADD = """INSERT INTO account VALUES ($1::int, $2::int)
     ON CONFLICT (id) DO UPDATE SET balance = account.balance + excluded.balance"""
