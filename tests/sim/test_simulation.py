@@ -78,7 +78,7 @@ def test_every_deadlock_across_nodes_ends_with_a_victim() -> None:
 
 
 def test_no_process_takes_part_in_most_messages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(traffic, "PHASE_SECONDS", 0.15)
+    monkeypatch.setattr(traffic, "PHASE_SECONDS", 0.3)
     measured = traffic.measure(1, nodes=8, shards=16)
     assert not measured.violations
     load = measured.phases[-1]

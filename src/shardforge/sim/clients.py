@@ -145,8 +145,10 @@ class Client:
         """Run `work` over a connection to any node; over the last one, if that is still good."""
         await asyncio.sleep(self._world.delay())
         kept = self._kept.pop() if self._kept else None
+        if kept is not None and kept[0].id in self._world.avoided:
+            kept[1].close()
         if kept is None or kept[1].is_closing():
-            running = [node for node in self._nodes if node.running]
+            running = [node for node in self._nodes if node.running and node.id not in self._world.avoided]
             if not running:
                 return Answer("refused")
             node = self.random.choice(running)
@@ -245,7 +247,7 @@ class Client:
         end = loop.time() + seconds
         while loop.time() < end:
             node = self.random.choice(self._nodes)
-            if node.standby if standby else node.instance:
+            if node.id not in self._world.avoided and (node.standby if standby else node.instance):
                 await asyncio.sleep(self._world.delay())
                 with suppress(TimeoutError):
                     async with asyncio.timeout(self.random.uniform(0, CONNECT_SECONDS_MAX)):

@@ -274,10 +274,14 @@ class Faults:
 
     async def snapshot(self, node: SimNode, seconds: float) -> None:
         """A node lags until it needs snapshots, and something befalls one of the two sides in the midst of one."""
+        if self._world.avoided:  # two that lag might leave no majority
+            return
         others = [other for other in self._nodes if other is not node]
         cuts = self._cut_off(node)
+        self._world.avoided.add(node.id)  # or all clients would soon wait there, and no log would grow
         await _until(lambda: not cuts <= self._world.cut or _left_behind(node, others), LAG_SECONDS_MAX)
         self._world.cut -= cuts
+        self._world.avoided.discard(node.id)
         before = _received_bytes(node)
         await _until(lambda: _receives(node) and _received_bytes(node) > before, TRANSFER_SECONDS_MAX)
         if _receives(node):

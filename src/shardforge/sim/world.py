@@ -53,6 +53,8 @@ class World:
         """Sees every message. True takes it out of the network, for a scripted scene to deliver."""
         self.cut: set[tuple[NodeId, NodeId]] = set()
         """(from, to): what is lost on its way."""
+        self.avoided: set[NodeId] = set()
+        """Nodes at which clients begin nothing."""
         self.slow: set[NodeId] = set()
         """Nodes whose disks are slow."""
         self.broken: dict[NodeId, int] = {}

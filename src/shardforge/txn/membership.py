@@ -47,9 +47,9 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
     """
     oracle, node = services.oracle, services.host.node
     while True:
-        asked_ns = services.clock.monotonic_ns()
+        asked_ns, former = services.clock.monotonic_ns(), oracle.roster.start_at(node)
         try:
-            given = await oracle.ask(Join(node, oracle.roster.start_at(node)))
+            given = await oracle.ask(Join(node, former))
         except ConsensusError as error:
             if services.access.failure(services.access.router.shard_of(META_START)) is not None:
                 raise
@@ -58,6 +58,8 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
         else:
             if given and given[0] in oracle.members:
                 return Membership(services, snapshots, given[0], asked_ns)
+            if oracle.roster.start_at(node) == former:  # it has learned nothing, and a local call never yields
+                await services.clock.sleep(AGAIN_SECONDS)
 
 
 class Membership:
