@@ -13,8 +13,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.node.controller.shard_map import ShardMap
-from shardforge.node.shard_leaders import ShardLeaders
+from shardforge.node.shard_leaders import ShardLeaders, _page_of
 from shardforge.shard.command import Outcome, Seal
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
@@ -85,7 +84,7 @@ MUTANTS: dict[str, tuple[str, int, Sequence[str], list[AbstractContextManager[An
         "bank",
         1,
         ("split", "merge"),
-        [mutated(ShardMap._copy, "False, pairs)", "False, pairs[1:])")],
+        [mutated(_page_of, "state.scan(start, end)", "islice(state.scan(start, end), 1, None)")],
     ),
 }
 

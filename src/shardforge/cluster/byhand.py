@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.leaders import Transfer, transfers_of
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
-from shardforge.cluster.rebalance import Balance, byte_moves, movable, will_hold
+from shardforge.cluster.rebalance import SMALL_BYTES, Balance, byte_moves, movable, will_hold
 from shardforge.cluster.work import lone_shard, placed_by_work, work_moves
 from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
@@ -72,7 +72,9 @@ def check_move(view: View, shard: ShardState, move: Move, serving: NodeId, busy:
         )
 
 
-def scattering(view: View, shards: Sequence[ShardState], under_way: Mapping[ShardId, Move]) -> ScatterPlan:
+def scattering(
+    view: View, shards: Sequence[ShardState], under_way: Mapping[ShardId, Move], small_bytes: int = SMALL_BYTES
+) -> ScatterPlan:
     """Plan how to spread these shards evenly, whatever the thresholds and however lately they changed.
 
     Nodes differ afterwards by about one shard, as far as places and moves under way allow.
@@ -83,7 +85,7 @@ def scattering(view: View, shards: Sequence[ShardState], under_way: Mapping[Shar
     goals = {shard.id: shard_goal(view, shard, begun, under_way[shard.id]) for shard in shards if shard.id in under_way}
     balance = Balance(0.0, max((shard.size_bytes for shard in shards if shard.id != META_SHARD), default=0) // 2)
     free = {shard.id for shard in movable(view, shards, under_way)}
-    working = {shard.id for shard in placed_by_work(view, shards)}
+    working = {shard.id for shard in placed_by_work(view, shards, small_bytes)}
     moves: list[Move] = []
     for _ in range(PASSES_MAX):
         large = [shard for shard in shards if shard.id not in working]

@@ -280,7 +280,7 @@ def _moves(
         sources = sorted(voters_of(shard.members), key=lambda node: (node == shard.leader, node))
         moves = [Move(shard.id, node, controller) for node in sources if view.suits(shard, node, controller)]
         return moves[:1] if shard in free and controller in view.ready else []
-    working = placed_by_work(view, shards)
+    working = placed_by_work(view, shards, balance.small_bytes)
     if moves := work_moves(view, working, goals, {shard.id for shard in free}, balance.threshold, room):
         history.spread(moves, now)
         return moves

@@ -24,6 +24,7 @@ TARGETS_EACH = 4
 """This many of the emptiest nodes of each widest place are looked at."""
 BISECTIONS = 40
 MIB = 1024 * 1024
+SMALL_BYTES = 8 * MIB
 
 
 class Balance(NamedTuple):
@@ -33,6 +34,8 @@ class Balance(NamedTuple):
     """How far from its due a node may be, as a share of the mean."""
     slack_bytes: int = MIB
     """How far it may be in any case."""
+    small_bytes: int = SMALL_BYTES
+    """A smaller shard is placed by its work (`work.py`)."""
 
 
 def will_hold(

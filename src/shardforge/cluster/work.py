@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from shardforge.cluster.goal import Goal, voters_of
 from shardforge.cluster.placement import Move, ShardState, View
-from shardforge.cluster.rebalance import MIB, worthwhile
+from shardforge.cluster.rebalance import worthwhile
 from shardforge.cluster.usage import BUSY, LOAD_MIN
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
@@ -21,7 +21,6 @@ IDLE_LOAD = 20.0
 """The weight of an idle shard, in requests a second. Background work stays below it, and moves nothing."""
 CONTROLLER_SHARE = 0.08
 """The controller's own work, as a share of the work of all leaders."""
-SMALL_BYTES = 8 * MIB
 SHARDS_A_PROCESS = 1.5
 """Load is cut until a process's due is so many shards. Fewer cannot be spread evenly, and more cost log entries."""
 BUSY_AMONG_SEVERAL = 0.5
@@ -47,11 +46,11 @@ def lone_shard(shards: Sequence[ShardState]) -> tuple[ShardState, NodeId] | None
     return (data, meta.leader) if meta.id == META_SHARD and meta.leader is not None else None
 
 
-def placed_by_work(view: View, shards: Sequence[ShardState]) -> list[ShardState]:
+def placed_by_work(view: View, shards: Sequence[ShardState], small_bytes: int) -> list[ShardState]:
     """The meta shard, which only counts, and the shards that move for their work."""
     pressed = any(use.busy >= BUSY_AMONG_SEVERAL for use in view.use.values())
     loaded = max(IDLE_LOAD, sum(shard.load for shard in shards) / max(1, 2 * len(shards)))
-    return [s for s in shards if s.id == META_SHARD or s.size_bytes < SMALL_BYTES or (pressed and s.load > loaded)]
+    return [s for s in shards if s.id == META_SHARD or s.size_bytes < small_bytes or (pressed and s.load > loaded)]
 
 
 def work_moves(

@@ -93,7 +93,7 @@ def _ask(cluster: ClusterProcesses, serving: int, method: str, body: object) -> 
 
 
 @pytest.mark.parametrize("delay", [SLOW(0.0), 0.01, SLOW(0.04)])
-def test_the_leading_node_dies_in_mid_merge(cluster: ClusterProcesses, delay: float) -> None:
+def test_the_controller_dies_in_mid_merge(cluster: ClusterProcesses, delay: float) -> None:
     """The two shards are one afterwards, or two, and can be merged; what was acknowledged is there."""
     writer = Writer(cluster)
     try:

@@ -145,7 +145,7 @@ def _ask_for_split(cluster: ClusterProcesses, serving: int, shard: int) -> None:
 
 
 @pytest.mark.parametrize("delay", [SLOW(0.0), 0.03, SLOW(0.12)])
-def test_the_leading_node_dies_in_mid_split(cluster: ClusterProcesses, delay: float) -> None:
+def test_the_controller_dies_in_mid_split(cluster: ClusterProcesses, delay: float) -> None:
     before = max(shard["id"] for shard in shards_of(cluster))
     writer = Writer(cluster)
     try:

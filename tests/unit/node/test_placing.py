@@ -49,7 +49,7 @@ def _at_rest(controller: ClusterController) -> bool:
     view, states = controller.view(), [one.state for one in sights]
     if controller.history.moving() or controller.history.transfers or view.ready != view.able:
         return False
-    plan = plan_of(view, states, deepcopy(controller.history), controller._settings, controller.now())
+    plan = plan_of(view, states, deepcopy(controller.history), controller.settings, controller.now())
     return (
         len(sights) == 4
         and not any(plan)

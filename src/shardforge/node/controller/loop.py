@@ -107,7 +107,8 @@ class ClusterController:
         self._authority = store.services.authority
         self._clock = clock
         self._factor = config.replication.factor
-        self._settings = settings
+        small = min(settings.balance.small_bytes, config.sharding.max_shard_size // 8)
+        self.settings = settings._replace(balance=settings.balance._replace(small_bytes=small))
         self._balanced_at = self._asked_at = self._stepped_at = -math.inf
         self._watched: set[NodeId] = set()
         """The nodes whose next report a move or transfer waits for."""
@@ -412,7 +413,7 @@ class ClusterController:
             self._balanced_at = now
             self.history.keep(sights)
         states = [one.state._replace(occupied=True) if n in reshaped else one.state for n, one in sights.items()]
-        plan = plan_of(view, states, self.history, self._settings, now, balancing=balancing)
+        plan = plan_of(view, states, self.history, self.settings, now, balancing=balancing)
         self.moves.look(sights)
         for move in plan.moves:
             self.event(f"shard {move.shard}: moves from node {move.source} to node {move.target}")

@@ -58,7 +58,7 @@ class ShardMoves:
         controller, history = self._controller, self._controller.history
         chosen = [one.state for one in controller.shards() if only is None or one.descriptor.id in only]
         under_way = {move.shard: move for move in history.asked} | history.under_way
-        moves, transfers = scattering(controller.view(), chosen, under_way)
+        moves, transfers = scattering(controller.view(), chosen, under_way, controller.settings.balance.small_bytes)
         history.asked += moves
         for transfer in transfers:
             history.transfers[transfer] = controller.now()
