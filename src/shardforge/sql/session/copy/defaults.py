@@ -91,12 +91,12 @@ class Numbers:
         """Note that `rows` rows got their values, for currval and lastval. The other values are given back."""
         state, store = self._state, self._store
         for drawn in self._drawn.values():
-            left = rows
-            for sequence, first, some in drawn:
+            left = rows - sum(some for _, _, some in drawn)
+            for sequence, first, some in reversed(drawn):  # a sequence takes back only its latest values
+                left += some
                 if 0 < left <= some:
                     state.current[sequence.id] = first + (left - 1) * sequence.increment
                     state.last = sequence.id
                 if left < some:
                     store.give_back(sequence, first + max(left, 0) * sequence.increment, some - max(left, 0))
-                left -= some
             drawn.clear()
