@@ -5,22 +5,24 @@ SIM_SEEDS sets how many runs there are.
 
 from __future__ import annotations
 
+import asyncio
 import os
-from contextlib import AbstractContextManager, ExitStack
-from typing import Any
 from unittest.mock import patch
 
 import pytest
 
 from shardforge.shard.application import Application
+from shardforge.shard.command import Split
 from shardforge.shard.files import MemoryFiles, ShardFiles
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.split import Division
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
+from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import MemoryEngine
 from tests.sim.mutation import mutated
+from tests.sim.scenes import Cluster, boundary_of, run_scene
 from tests.sim.seeds import assert_noticed
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 3 // 10
@@ -65,30 +67,34 @@ def _fork_what_was_flushed(files: MemoryFiles, division: Division, engine: Engin
     return _fork(files, division, MemoryEngine(dict(engine._flushed)))
 
 
-# Each with the seed to begin with.
-MUTANTS: dict[str, tuple[str, int, list[AbstractContextManager[Any]]]] = {
-    "commits under way are torn in two": (
-        "append",
-        0,
-        [
-            mutated(Leaders.reshape, "if replica.id in self.led:", "if False:"),
-            patch.object(Application, "_holds", lambda *_: True),
-        ],
-    ),
-    "a child from before its checkpoint": (
-        "append",
-        0,
-        [patch.object(MemoryFiles, "fork", _fork_what_was_flushed)],
-    ),
-}
-
-
-@pytest.mark.parametrize("name", MUTANTS)
 @pytest.mark.interpreted
-def test_a_build_that_splits_wrongly_is_noticed(name: str) -> None:
-    workload, first, patches = MUTANTS[name]
-    with ExitStack() as stack:
-        for broken in patches:
-            stack.enter_context(broken)
-        # Slow messages: many commits are under way when a shard is cut.
-        assert_noticed(first, workload=workload, faults=("split", "weather"))
+def test_a_child_from_before_its_checkpoint_is_noticed() -> None:
+    with patch.object(MemoryFiles, "fork", _fork_what_was_flushed):
+        assert_noticed(0, workload="append", faults=("split", "weather"))
+
+
+async def _commit_behind_a_split(cluster: Cluster) -> None:
+    client, node, key = await cluster.session(1), cluster[1], max(cluster.ids_in(1), key=boundary_of)
+    await client.run("CREATE TABLE t (id int PRIMARY KEY)", "BEGIN", f"INSERT INTO t VALUES ({key})")
+    parent, held = node.host.find(1), cluster.hold("raft", sender=1, count=None)
+    split = Split(2, boundary_of(key), 2, 1, parent.led_term, parent.state.serving_term)
+    cut = node.begin(node.services.leaders.reshape(parent, split))
+    await asyncio.sleep(0.01)
+    commit = client.start("COMMIT")
+    await asyncio.sleep(0.02)
+    held.release()
+    await cut
+    assert await commit == "ok"
+    assert not list(parent.engine.scan(*mvcc.versions_of(split.at, b"s"))), "the parent has the child's row"
+    assert await client.value("SELECT count(*) FROM t") == 1
+
+
+@pytest.mark.interpreted
+def test_a_commit_behind_a_split_goes_to_the_child() -> None:
+    run_scene(_commit_behind_a_split, shards=1)
+    with (
+        mutated(Leaders.reshape, "if replica.id in self.led:", "if False:"),
+        patch.object(Application, "_holds", lambda *_: True),
+        pytest.raises(AssertionError, match="the child's row"),
+    ):
+        run_scene(_commit_behind_a_split, shards=1)

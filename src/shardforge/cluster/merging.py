@@ -17,6 +17,8 @@ SMALL_SHARE = 0.25
 """A shard is small below this share of `max_shard_size`."""
 QUIET_SHARE = 0.5
 """A shard is quiet below this share of the load at which it may be split."""
+IDLE_SHARE = 0.1
+"""A shard below this share of that load takes no work off its neighbour, however loaded that is."""
 
 
 class Limits(NamedTuple):
@@ -41,6 +43,9 @@ def small_neighbours(
     def free(shard: ShardState) -> bool:
         return shard.id != META_SHARD and shard.id not in busy and not shard.members.voters_outgoing
 
+    def quiet(*loads: float) -> bool:
+        return not limits.load or sum(loads) < QUIET_SHARE * limits.load or min(loads) < IDLE_SHARE * limits.load
+
     return [
         (left.id, right.id)
         for left, right in pairwise(shards)
@@ -49,5 +54,5 @@ def small_neighbours(
         and right.id not in sticky
         and right.size_bytes <= limits.copied
         and left.size_bytes + right.size_bytes < SMALL_SHARE * limits.size
-        and (not limits.load or left.load + right.load < QUIET_SHARE * limits.load)
+        and quiet(left.load, right.load)
     ]

@@ -219,6 +219,7 @@ def test_small_neighbours_may_become_one_wherever_they_are() -> None:
     asked = [shard(1, 2, 3, mib=1, number=n, load=30.0) for n in (1, 2)]
     assert merges(*asked, limits=Limits(64 * MIB, 121.0, 64 * MIB)) == [(1, 2)]
     assert merges(*asked, limits=Limits(64 * MIB, 120.0, 64 * MIB)) == [], "half of what splits one"
+    assert merges(asked[0], two[1], limits=Limits(64 * MIB, 50.0, 64 * MIB)) == [(1, 2)], "one is idle"
 
 
 # ---- rounds ----------------------------------------------------------------------------------------

@@ -81,8 +81,8 @@ async def _sticky() -> None:
 
         assert await splitting.split(ShardId(1), SPLIT_AT[0]) == 5
         assert node.controller.history.resting() == {1, 5}, "the plan leaves both alone for a while"
-        for participant, at in zip(store.participants[:2], SPLIT_AT[1:], strict=True):
-            await splitting._split(participant, at)  # as the watch over sizes does
+        for shard, at in zip(store.router.shards[:2], SPLIT_AT[1:], strict=True):
+            await splitting._split(shard.id, at)  # as the watch over sizes does
         assert await shown() == [
             (1, False),
             (6, False),
