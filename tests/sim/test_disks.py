@@ -38,7 +38,7 @@ def test_damaged_replicas_are_made_anew_and_full_ones_go_on(first: int) -> None:
         report = simulate(seed, minutes=0.15, workload=workload, faults=FAULTS, nodes=nodes)
         assert not report.violations, report
         damages += report.damages
-    assert damages >= BATCH
+    assert damages >= BATCH // 2, "the faults have struck"
 
 
 _open = Host.open

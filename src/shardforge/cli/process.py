@@ -64,7 +64,8 @@ def run_process(
 
     def ready(node: Node) -> None:
         child = Child(node, line)
-        listeners.append(partial(asyncio.get_running_loop().call_soon_threadsafe, child.hear))
+        loop = asyncio.get_running_loop()
+        listeners.append(lambda *message: loop.call_soon_threadsafe(child.hear, *message))
         if machine is not None:
             assert node.peering is not None, "started"
             node.peering.network.set_address(machine, seeds[0])  # both may have other ports than last time

@@ -54,12 +54,11 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
             if services.access.failure(services.access.router.shard_of(META_START)) is not None:
                 raise
             log.debug("this process is no member yet: %s", error)
-            await services.clock.sleep(AGAIN_SECONDS)
         else:
             if given and given[0] in oracle.members:
                 return Membership(services, snapshots, given[0], asked_ns)
-            if oracle.roster.start_at(node) == former:  # it has learned nothing, and a local call never yields
-                await services.clock.sleep(AGAIN_SECONDS)
+        if oracle.roster.start_at(node) == former:  # it has learned nothing, and a local call never yields
+            await services.clock.sleep(AGAIN_SECONDS)
 
 
 class Membership:

@@ -52,7 +52,8 @@ class Term:
         self.readers: dict[int, Timestamp] = {}
         self.holds: tuple[int, list[Hold]] = (0, [])
         """The holds as of an entry."""
-        self.enrolling = asyncio.Lock()
+        self.enrolling = False
+        """Whether a change of the roster is in the log."""
 
 
 class Authority:
@@ -70,6 +71,7 @@ class Authority:
         self._clock = clock
         self._wall_us = clock.wall_us
         self._extended = Signal()
+        self._roster_settled = Signal()
 
     def on_change(self, replica: Replica) -> None:
         """A replica's role or members have changed."""
@@ -161,24 +163,29 @@ class Authority:
 
     async def join(self, call: Join) -> News:
         """See `Join`."""
-        term = await self._leased()
-        async with term.enrolling:
-            roster = term.meta.ledger.roster
-            if roster.start_at(call.node) != call.former:
-                return self._news(term, [])
-            start = roster.last_start % STARTS_MAX + 1
-            while start in roster.members:
-                start = start % STARTS_MAX + 1
-            await self._enrol(term, [call.former], {start: call.node})
+        term = await self._turn_to_enrol()
+        roster = term.meta.ledger.roster
+        if roster.start_at(call.node) != call.former:
+            return self._news(term, [])
+        start = roster.last_start % STARTS_MAX + 1
+        while start in roster.members:
+            start = start % STARTS_MAX + 1
+        await self._enrol(term, [call.former], {start: call.node})
         return self._news(term, [start])
 
     async def leave(self, call: Leave) -> News:
         """See `Leave`."""
-        term = await self._leased()
-        async with term.enrolling:
-            if call.start in term.meta.ledger.roster.members:
-                await self._enrol(term, [call.start], {})
+        term = await self._turn_to_enrol()
+        if call.start in term.meta.ledger.roster.members:
+            await self._enrol(term, [call.start], {})
         return self._news(term, [])
+
+    async def _turn_to_enrol(self) -> Term:
+        term = await self._leased()
+        while term.enrolling:
+            await self._roster_settled.wait()
+            term = await self._leased()
+        return term
 
     async def _enrol(self, term: Term, gone: list[int], new: dict[int, NodeId]) -> None:
         before = term.meta.ledger.roster
@@ -186,6 +193,7 @@ class Authority:
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         version = max(before.version + 1, term.timestamps.last)  # it grows also where a salvage has lost the roster
         roster = Roster(version, members, max(new, default=before.last_start))
+        term.enrolling = True
         term.meta.propose(Enrol(before.version, roster), partial(self._enrolled, term, outcome))
         if await outcome is not Outcome.APPLIED:
             raise ConsensusError("the roster could not be changed", hint="Try again in a moment.")
@@ -196,6 +204,8 @@ class Authority:
         if outcome is Outcome.APPLIED:
             self.on_roster(term.meta.ledger.roster)  # before this process draws another timestamp
         settle(waiter, outcome)
+        term.enrolling = False
+        self._roster_settled.send()
 
     async def renew(self, call: Renew) -> News:
         """See `Renew`."""
@@ -224,8 +234,7 @@ class Authority:
             members = term.meta.ledger.roster.members
             term.silences = {start: term.silences.get(start, -LOOK_SECONDS) + LOOK_SECONDS for start in members}
             dead = [start for start, seconds in term.silences.items() if seconds >= DEAD_SECONDS]
-            if dead:
+            if dead and not term.enrolling:
                 log.warning("the processes of nodes %s are silent, and declared dead", [members[one] for one in dead])
                 with suppress(ConsensusError):  # the next look tries again
-                    async with term.enrolling:
-                        await self._enrol(term, dead, {})
+                    await self._enrol(term, dead, {})

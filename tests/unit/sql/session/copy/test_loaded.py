@@ -123,6 +123,7 @@ async def test_others_see_all_rows_or_none_and_write_their_own_meanwhile(files: 
             seen = {(await run(other, count))[0][0]}
             while not ending.done():
                 seen.add((await run(other, count))[0][0])
+                await asyncio.sleep(0)  # a read that need not wait lets nobody run
             assert seen <= {51, 651}
             assert (await blocked).sqlstate == "23505"
             assert await run(other, count) == [(651,)]
