@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -223,8 +222,10 @@ class Access:
     async def ask_at(self, key: bytes, call: Call) -> Any:
         """The answer of whichever leader has a key. Raises: as `Shard.ask`, but for MovedError."""
         while True:
-            with suppress(MovedError):
+            try:
                 return await self.router.shard_of(key).ask(call)
+            except MovedError:
+                continue
 
     async def ask_over(self, spans: Iterable[Bounds], call: Call) -> list[tuple[Shard, Any]]:
         """The answers of leaders that together have all keys of the spans. Raises: as `ask_at`."""

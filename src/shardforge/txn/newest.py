@@ -64,14 +64,18 @@ class Newest(Transaction):
 
 
 class Latest(Transaction):
-    """The view of a statement that reads one key outside a transaction. It needs no snapshot, even if it waits."""
+    """The view of a statement that reads one key. It needs no snapshot, even if it waits."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
+    def __init__(self, coordinator: Coordinator, within: Transaction | None) -> None:
+        """`within`: its transaction, which `sees_newest`."""
         super().__init__(coordinator, TxnId(0), Isolation.READ_COMMITTED, read_only=True)
+        if within is not None:
+            self.writes = within.writes
 
     async def get(self, key: bytes) -> bytes | None:
-        """The newest committed value."""
-        return await self._coordinator.read_latest(key)
+        """The transaction's own write, or else the newest committed value."""
+        seen, own = self.writes.seen(key)
+        return own if seen else (await self._coordinator.newest(key))[1]
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The value of the one key, if it has one."""

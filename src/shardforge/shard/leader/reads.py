@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeAlias
@@ -98,9 +97,14 @@ async def version_of(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry:
         leader.check()
         if intent is not None and intent.txn == commit.txn:  # else it is a version by now
             return commit.timestamp, intent.value
-    with suppress(LargeRowError):
+    return _small_version(leader, key, timestamp) or await leader.read_slowly(key, timestamp)
+
+
+def _small_version(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry | None:
+    try:
         return leader.version_now(key, timestamp)
-    return await leader.read_slowly(key, timestamp)
+    except LargeRowError:
+        return None
 
 
 def read_keys(leader: Leader, call: ReadKeys) -> Answer | Coroutine[Any, Any, Answer]:
@@ -123,7 +127,8 @@ async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Answer:
     size = 0
     for key in call.keys:
         leader.count(key)
-        found.append(await version_of(leader, key, call.timestamp))
+        entry = None if key in leader.pending.by_key else _small_version(leader, key, call.timestamp)
+        found.append(entry or await version_of(leader, key, call.timestamp))
         size += len(found[-1][1] or b"")
         if size > ANSWER_BYTES:
             break

@@ -328,7 +328,7 @@ class Session(SessionState):
         if short is not None and short.reads_one_key and self.past is None and self._reads_newest():
             try:
                 if self._lock_tables_now(prepared):  # DDL could commit while the shard's answer is on its way
-                    return Outcome("SELECT", prepared.columns, rows=await short.read_latest(context, params))
+                    return Outcome("SELECT", prepared.columns, rows=await short.read_latest(None, context, params))
             finally:
                 self._unlock()
         past = self.past
@@ -348,6 +348,9 @@ class Session(SessionState):
             assert executable is not None, "checked to be a query"
             return Outcome("SELECT", prepared.columns, batches=past.stream(executable.stream(self.context(), params)))
         if prepared.kind == "select":
+            short = executable.short
+            if short is not None and short.reads_one_key and transaction.sees_newest:
+                return Outcome("SELECT", prepared.columns, rows=await short.read_latest(transaction, context, params))
             return Outcome("SELECT", prepared.columns, batches=await executable.open(context, params, wanted))
         if executable.one_row is not None:
             changed_row = await executable.one_row.change(context, params)

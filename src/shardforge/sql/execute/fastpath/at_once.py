@@ -69,10 +69,12 @@ class AtOnce:
         self._left_out = LEFT_OUT
         return None
 
-    async def read_latest(self, context: ExecContext, params: Sequence[Any]) -> list[Row]:
-        """The rows as they are now, outside a transaction. Requires: `reads_one_key`."""
+    async def read_latest(
+        self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
+    ) -> list[Row]:
+        """The rows as they are now, in a transaction or outside any. Requires: `reads_one_key`."""
         rows: list[Row] = []
-        await _collect(self._root.open(Run(context, params, Latest(context.coordinator))), rows)
+        await _collect(self._root.open(Run(context, params, Latest(context.coordinator, transaction))), rows)
         return rows
 
 
