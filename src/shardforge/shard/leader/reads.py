@@ -158,6 +158,9 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Answer:
                 page.close()
                 low, high, values = await _settled_part(leader, start, end, call.timestamp, call.reverse)
                 overlay = sorted([page.sifted(write) for write in each(values.items())], reverse=not call.reverse)
+                count = call.rows_max
+                if 0 < count < len(overlay) and not call.remote_filter:  # or a LIMIT would get all of the intents
+                    low, high = (overlay[-count][0], high) if call.reverse else (low, overlay[-count - 1][0])
             rows, reached = page.read(low, high)
             parts.append((overlaid(rows, overlay, reached, call.reverse) if overlay else rows, reached))
             if page.is_full:
