@@ -52,7 +52,7 @@ async def test_rows_that_change_meanwhile_are_met_as_they_became(one: Session, o
     await run(other, f"DELETE FROM t WHERE a = {ROWS - 1}")
     changing = asyncio.ensure_future(run(one, "UPDATE t SET b = b * 10"))
     store = one.instance.store
-    while not store.locks.waiting:  # noqa: ASYNC110 - another task's
+    while not store.services.leaders.waits:  # noqa: ASYNC110 - another task's
         await asyncio.sleep(0)
     await run(other, "COMMIT")
     await changing

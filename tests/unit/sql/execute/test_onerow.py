@@ -148,8 +148,7 @@ async def test_a_locked_row_is_waited_for() -> None:
         assert other.run_now(prepared, ()) is None
         waiting = asyncio.ensure_future(run(other, prepared.text))
         assert node.instance is not None
-        shards = node.instance.store.coordinator.router.shards
-        while not any(s.locks.waiting for s in shards):  # noqa: ASYNC110 - another task's
+        while not node.services.leaders.waits:  # noqa: ASYNC110 - another task's
             await asyncio.sleep(0)
         await run(one, "COMMIT")
         await waiting

@@ -111,7 +111,8 @@ def test_only_rows_that_pass_are_sent(connection: Connection, sent: Sent) -> Non
     assert found == [(7 + 1000 * n,) for n in range(10)]
     assert sent.rows == 10
     assert sent.bytes < 10 * 200
-    assert sent.pages <= ROWS // 2048 + 1 or connection.isolation_level is psycopg.IsolationLevel.SERIALIZABLE
+    # A page covers 1,024 rows while the load is still intents, and 2,048 afterwards.
+    assert sent.pages <= ROWS // 1024 + 1 or connection.isolation_level is psycopg.IsolationLevel.SERIALIZABLE
     sent.clear()
     assert connection.execute("SELECT count(*) FROM t WHERE a = %s", (7,)).fetchone() == (10,)
     assert connection.execute("SELECT count(*) FROM t WHERE late = 6").fetchone() == (0,)

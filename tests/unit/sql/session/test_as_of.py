@@ -131,9 +131,11 @@ async def test_versions_that_were_collected_are_not_guessed(node: Node, session:
     before = await now(session)
     await run(session, "UPDATE t SET v = 0")
     assert node.instance is not None
-    garbage = node.instance.store.garbage  # type: ignore[union-attr]
+    garbage = node.services.leaders.garbage
     garbage._retention_us = 0
+    garbage._oracle.horizon = type(garbage._oracle.horizon)(oldest=1 << 62)  # no other process reads
     assert garbage.collect()
+    await run(session, "UPDATE t SET v = 1")  # the removal waits for the next entry of the log
     await run(session, f"SET shardforge.as_of_system_time = '{before}'")
     assert (await refusal(session, "SELECT * FROM t")) == ("72000", "snapshot too old")
 
@@ -147,8 +149,9 @@ async def test_a_reader_of_the_past_keeps_its_versions(node: Node, session: Sess
     await run(session, f"SET LOCAL shardforge.as_of_system_time = '{before}'")
     assert await run(session, "SELECT sum(v) FROM t") == [(30,)]
     assert node.instance is not None
-    garbage = node.instance.store.garbage  # type: ignore[union-attr]
+    garbage = node.services.leaders.garbage
     garbage._retention_us = 0
+    garbage._oracle.horizon = type(garbage._oracle.horizon)(oldest=1 << 62)  # no other process reads
     garbage.collect()
     await run(other, "UPDATE t SET v = 1")
     garbage.collect()

@@ -1,4 +1,4 @@
-"""A cancellation behind the decision to commit does not say that nothing was done: another node would replay it."""
+"""A cancellation behind the decision to commit does not say that nothing was done: the client would repeat it."""
 
 from __future__ import annotations
 
@@ -9,19 +9,24 @@ import pytest
 from shardforge.errors import TransactionError
 from shardforge.sql.session.transaction import commit as undecided
 from tests.inprocess import run, running_node, session_of
-from tests.peers import until
 
 
 async def cancelled_commit(node, heard):
-    """A COMMIT that was cancelled while it waited for other nodes to hear of somebody's DDL."""
+    """A COMMIT that was cancelled while it waited for other nodes to hear of its DDL."""
     session = session_of(node)
-    for statement in ("CREATE TABLE t (id int PRIMARY KEY)", "BEGIN", "INSERT INTO t VALUES (1)"):
+    for statement in ("BEGIN", "CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t VALUES (1)"):
         await run(session, statement)
-    announcement = asyncio.create_task(heard.wait())
-    node.instance.announcements.add(announcement)
-    announcement.add_done_callback(node.instance.announcements.discard)
+    publisher, published = node.instance.catalog.publisher, asyncio.Event()
+    committed = publisher.committed
+
+    def slowly(*arguments, **options):
+        committed(*arguments, **options)
+        published.set()
+        return asyncio.create_task(heard.wait())
+
+    publisher.committed = slowly
     commit = asyncio.create_task(session.commit())
-    await until(lambda: session.status == "I")
+    await published.wait()
     commit.cancel()
     return commit
 
