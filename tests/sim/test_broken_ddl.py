@@ -168,6 +168,7 @@ MUTANTS = {
 
 
 @pytest.mark.parametrize("scene", list(dict.fromkeys(scene for scene, _ in MUTANTS.values())))
+@pytest.mark.interpreted  # a scene replaces a method, which compiled classes refuse
 def test_the_scene_passes(scene):
     run_scene(scene)
 
