@@ -201,7 +201,7 @@ class _Simulation:
             healed = await self._in_time("a fault", self._faults.run(seconds), seconds)
             self._over.set()
             await asyncio.gather(*users)
-            if healed and await self._insist("judge"):
+            if healed and await self._in_time("a commit", self._decided()) and await self._insist("judge"):
                 await self._compare()
         await self._in_time("the simulation", end_all(self._nodes))
         for client in self._clients:
@@ -239,6 +239,13 @@ class _Simulation:
             await asyncio.sleep(client.random.uniform(*THINK_SECONDS))
         for outcome, times in client.answers.items():
             self._report.answers[outcome] = self._report.answers.get(outcome, 0) + times
+
+    async def _decided(self) -> None:
+        """Return when the commits have ended whose clients did not wait. A judge's statements have to see one state."""
+        live = [node.store.coordinator.live for node in self._nodes if node.serves]
+        for transaction in [one for some in live for one in some.values() if one.undecided]:
+            while not transaction.forgotten:  # noqa: ASYNC110 - its one callback belongs to its session
+                await asyncio.sleep(COMPARE_SECONDS)
 
     async def _insist(self, what: str) -> bool:
         """Prepare or judge, which must succeed before long when there are no faults."""
