@@ -30,10 +30,11 @@ class SnapshotStager:
         self._fetch = fetch
         self._task: asyncio.Task[None] | None = None
         self._staged: tuple[int, Engine] | None = None
+        self._stopped = False
 
     def begin(self, message: Message, snapshot: Snapshot, fetched: Callable[[Message], bool]) -> None:
         """Fetch the state that a message announces; `fetched`, called when it is here, says whether it is taken."""
-        if self._staged is not None:
+        if self._staged is not None or self._stopped:  # a replica that is being closed still takes messages
             return
         if self._task is not None:
             self._task.cancel()
@@ -74,6 +75,7 @@ class SnapshotStager:
 
     def kill(self) -> None:
         """Stop at once."""
+        self._stopped = True
         if self._task is not None:
             self._task.cancel()
 
