@@ -133,10 +133,10 @@ class Cluster:
     def __getitem__(self, node: int) -> SimNode:
         return self.nodes[node - 1]
 
-    async def begin(self) -> None:
+    async def begin(self, led: int | None = None) -> None:
         for node in self.nodes:
             node.start()
-        for shard in self._shards:
+        for shard in self._shards[:led]:
             await self.lead(shard.id, shard.voters[0])
         await until(lambda: all(node.serves for node in self.nodes) and self[1].controller)
 
@@ -255,15 +255,19 @@ def run_scene(
     nodes: int = 3,
     shards: int | list[ShardDescriptor] = 2,
     seed: int = 0,
+    led: int | None = None,
     **how: Any,
 ) -> None:
-    """Play a scene once all nodes serve. It also fails if a node logs an internal error. `how` goes to `SimNode`."""
+    """Play a scene once all nodes serve. It also fails if a node logs an internal error.
+
+    The first `led` shards, or all, begin with their first voter as leader. `how` goes to `SimNode`.
+    """
 
     async def whole() -> None:
         cluster = Cluster(seed, nodes, shards, **how)
         try:
             async with asyncio.timeout(SCENE_SECONDS_MAX):
-                await cluster.begin()
+                await cluster.begin(led)
                 await preemptible(scene(cluster))
         except DatabaseError as error:
             raise RuntimeError(f"the scene met {error!r}") from error

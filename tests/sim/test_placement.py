@@ -62,7 +62,7 @@ def test_idle_shards_are_spread_within_seconds_and_every_node_shows_them() -> No
         assert Counter(row[4] for row in shown[0][:-1]) == dict.fromkeys(range(1, 7), 1)
         assert max(Counter(node for row in shown[0][:-1] for node in row[5].split(",")).values()) <= 4
 
-    run_scene(scene, nodes=6, shards=6, settings=DEFAULTS)
+    run_scene(scene, nodes=6, shards=6, led=1, settings=DEFAULTS)
 
 
 def test_the_only_shard_follows_the_controller() -> None:

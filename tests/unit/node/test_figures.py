@@ -31,6 +31,7 @@ async def test_every_node_tells_of_the_cluster(three: Three):
     await run(session_of(serving), "CREATE TABLE t (id int PRIMARY KEY)")
     for node in three.nodes.values():
         await until(lambda node=node: all(replica.lead for replica in node.host.replicas))
+        await until(lambda node=node: not node.metrics()["unavailable_shards"])
         figures = parsed(node)
         assert figures["shardforge_unavailable_shards"] == 0
         assert figures["shardforge_under_replicated_shards"] == 0

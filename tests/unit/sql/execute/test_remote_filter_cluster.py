@@ -11,14 +11,17 @@ import psycopg
 import pytest
 
 from shardforge.config import Config
-from shardforge.ids import NodeId, ShardId
+from shardforge.ids import ShardId
 from shardforge.shard.access import Shard
+from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.leader.messages import Answer, Call, Scanned
+from shardforge.shard.leader.orphans import marked_in
 from shardforge.testing import Cluster, cluster
 
 ROWS = 10_000
 STREAM_BYTES = 64 << 10
 """Of writes that a transaction keeps in memory."""
+ALL_KEYS = KEY_SPACE_START, KEY_SPACE_END
 DATA = ShardId(1)
 SETTLED_SECONDS_MAX = 60.0
 Connection = psycopg.Connection[Any]
@@ -48,25 +51,24 @@ class Sent:
         self.rows = self.pages = self.bytes = 0
 
 
-def off_the_controller(made: Cluster) -> None:
-    """Move the data's shard so that the controller has no voter of it, and another node leads it."""
+def without_a_replica(made: Cluster) -> int:
+    """The node that lacks the data's shard, once the controller leads that and has resolved its intents."""
     node = made._running[made.serving]
     assert node.operations is not None
     deadline = time.monotonic() + SETTLED_SECONDS_MAX
     while True:
         status = made._do(node.operations.status())
-        serving = status["serving_node"]
         [shard] = [one for one in status["shards"] if one["id"] == DATA]
-        if len(shard["voters"]) == 3 and shard["leader"]:
-            if serving not in shard["voters"] and shard["leader"] != serving:
-                return
+        placed = len(shard["voters"]) == 3 and not shard["learners"] and shard["leader"] == status["serving_node"]
+        if placed and not made._do(marked_in(node.sessions.instance.store.coordinator.access, [ALL_KEYS])):
             [spare] = {1, 2, 3, 4} - set(shard["voters"])
-            made._do(node.operations.move(DATA, NodeId(serving), NodeId(spare)))
+            return spare
         assert time.monotonic() < deadline, status
 
 
 @pytest.fixture(scope="module")
-def far() -> Iterator[Cluster]:
+def far() -> Iterator[str]:
+    """The connection string of a node that has to ask for every row."""
     config = replace(
         Config(),
         sharding=replace(Config().sharding, initial_shard_count=1),
@@ -88,8 +90,7 @@ def far() -> Iterator[Cluster]:
             connection.execute("INSERT INTO g SELECT i % 10, i, i % 100 FROM generate_series(1, 3000) i")
             connection.execute("INSERT INTO h SELECT i % 10, i FROM generate_series(1, 3000) i")
             connection.execute("ALTER TABLE t ADD COLUMN late int DEFAULT 5, DROP COLUMN n")
-        off_the_controller(made)
-        yield made
+        yield made.node_dsn(without_a_replica(made))
 
 
 @pytest.fixture
@@ -98,9 +99,9 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> Sent:
 
 
 @pytest.fixture(params=["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
-def connection(far: Cluster, request: pytest.FixtureRequest) -> Iterator[Connection]:
+def connection(far: str, request: pytest.FixtureRequest) -> Iterator[Connection]:
     """A transaction that is rolled back at the end."""
-    with psycopg.connect(far.node_dsn(far.serving)) as made:
+    with psycopg.connect(far) as made:
         made.isolation_level = psycopg.IsolationLevel[request.param.replace(" ", "_")]
         yield made
         made.rollback()
@@ -111,8 +112,7 @@ def test_only_rows_that_pass_are_sent(connection: Connection, sent: Sent) -> Non
     assert found == [(7 + 1000 * n,) for n in range(10)]
     assert sent.rows == 10
     assert sent.bytes < 10 * 200
-    # A page covers 1,024 rows while the load is still intents, and 2,048 afterwards.
-    assert sent.pages <= ROWS // 1024 + 1 or connection.isolation_level is psycopg.IsolationLevel.SERIALIZABLE
+    assert sent.pages <= ROWS // 2048 + 1 or connection.isolation_level is psycopg.IsolationLevel.SERIALIZABLE
     sent.clear()
     assert connection.execute("SELECT count(*) FROM t WHERE a = %s", (7,)).fetchone() == (10,)
     assert connection.execute("SELECT count(*) FROM t WHERE late = 6").fetchone() == (0,)
@@ -191,9 +191,9 @@ def test_a_join_reads_what_passes(connection: Connection, sent: Sent) -> None:
     assert sent.rows <= 60 or sent.rows == 30 + ROWS // 2, "by key, or hashed"
 
 
-def test_a_serializable_reader_conflicts_with_what_would_have_passed(far: Cluster, sent: Sent) -> None:
+def test_a_serializable_reader_conflicts_with_what_would_have_passed(far: str, sent: Sent) -> None:
     """A row that was left out is in the span that was read: who changes it so that it passes is in conflict."""
-    with psycopg.connect(far.dsn) as one, psycopg.connect(far.dsn) as other:
+    with psycopg.connect(far) as one, psycopg.connect(far) as other:
         for each in (one, other):
             each.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
         assert one.execute("SELECT count(*) FROM t WHERE a = 2000").fetchone() == (0,)
@@ -203,5 +203,5 @@ def test_a_serializable_reader_conflicts_with_what_would_have_passed(far: Cluste
         one.commit()
         with pytest.raises(psycopg.errors.SerializationFailure):
             other.commit()
-    with psycopg.connect(far.dsn, autocommit=True) as connection:
+    with psycopg.connect(far, autocommit=True) as connection:
         connection.execute("UPDATE t SET a = 1 WHERE id = 1")
