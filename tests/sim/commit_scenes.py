@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.shard.leader.messages import CommitAll, Decide, Finish, Mark, TxnCall, Unlock
+from shardforge.shard.leader.messages import CommitAll, Decide, Finish, Inquire, Mark, TxnCall, Unlock
 from shardforge.shard.leader.rollcall import LIVING, ROLL_CALL
 from shardforge.shard.oracle.messages import Draw
 from tests.sim.scenes import Cluster, Held, SceneClient, boundary_of, run_scene, until
@@ -423,3 +423,37 @@ async def a_commit_waits_for_its_timestamp_while_its_process_dies(s: Stage) -> N
     await s.client.run(NOTES)
     await moment()
     await _a_check_is_added_after_the_writer_has_died(s, s.hold_timestamp(3))
+
+
+# ---- what a client is told -----------------------------------------------------------------------
+
+
+async def a_lost_lock_lets_in_a_duplicate(stage: Stage, how: str = "") -> None:
+    await stage.other.run(f"CREATE TABLE numbers (n int UNIQUE {how})")
+    await stage.client.run("BEGIN", add(stage.a))
+    await stage.miss_roll_call(1)
+    await stage.other.run("BEGIN", add(stage.a), "INSERT INTO numbers VALUES (1)", "COMMIT")
+    assert await stage.client.outcome("INSERT INTO numbers VALUES (1)", "COMMIT") == "40001"
+    await stage.client.run("ROLLBACK", "BEGIN", add(stage.a))
+    assert await stage.client.outcome("INSERT INTO numbers VALUES (1)", "COMMIT") == "23505"
+
+
+async def a_lost_lock_lets_in_a_deferred_duplicate(stage: Stage) -> None:
+    await a_lost_lock_lets_in_a_duplicate(stage, "DEFERRABLE INITIALLY DEFERRED")
+
+
+async def a_commit_finds_a_shard_without_a_leader(stage: Stage) -> None:
+    held = stage.hold(Mark, to=3, count=None)
+    assert await stage.client.outcome(*stage.both) == "40001"
+    held.drop()
+    assert await stage.other.value("SELECT sum(n) FROM t") == 0
+
+
+async def a_commit_of_unknown_outcome_was_never_received(stage: Stage) -> None:
+    commits, questions = stage.hold(CommitAll), stage.hold(Inquire, count=None)
+    outcome = await stage.start(commits, add(stage.a))
+    await stage.cluster.lead(1, 1)
+    assert await outcome == "40003"
+    assert await stage.other.value(read(stage.a)) == 0
+    questions.drop()
+    assert await stage.other.value(f"{read(stage.a)} FOR UPDATE") == 0, "the client may have repeated it by now"

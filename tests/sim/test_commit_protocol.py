@@ -225,3 +225,16 @@ def test_clients_see_nothing_wrong(scene: scenes.Scene) -> None:
 @pytest.mark.interpreted
 def test_a_build_without_the_rule_is_noticed(name: str) -> None:
     scenes.assert_fails(*MUTANTS[name])
+
+
+@pytest.mark.parametrize(
+    "scene",
+    [
+        scenes.a_lost_lock_lets_in_a_duplicate,
+        scenes.a_lost_lock_lets_in_a_deferred_duplicate,
+        scenes.a_commit_finds_a_shard_without_a_leader,
+        scenes.a_commit_of_unknown_outcome_was_never_received,
+    ],
+)
+def test_an_error_tells_the_client_what_to_do(scene: scenes.Scene) -> None:
+    scenes.play(scene)

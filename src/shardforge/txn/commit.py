@@ -4,7 +4,7 @@
     several:      Mark in all at once -> timestamp -> Check -> Decide at the anchor -> Finish
 
 Writes that are too many for one command are streamed first. Rows that come in files are sent between the timestamp and
-the decision. Nothing that happens to the session stops a commit.
+the decision. Nothing that happens to the session stops an attempt.
 Invariant: once the deciding call is sent, only its own answer or the anchor's next leader says what became of it. A new
 attempt begins only when the last one is known to have had no effect.
 """
@@ -66,6 +66,11 @@ def unknown_outcome() -> TransactionError:
         "40003",
         hint="Check whether the transaction's effects are there before retrying it.",
     )
+
+
+def _unreachable(error: DatabaseError) -> TransactionError:
+    """Nothing was committed. Programs repeat a transaction for 40001, and would take 57P03 for a lost connection."""
+    return TransactionError(f"could not commit: {error.message}", "40001", hint=error.hint)
 
 
 class CommitProcess:
@@ -161,7 +166,7 @@ class CommitProcess:
                     large = self._is_large() or self._transaction.reads is not None
                     timestamp = await (preemptible(self._attempt()) if large else self._attempt())
             except DatabaseError as error:
-                timestamp, refusal = _ABORTED, error
+                timestamp, refusal = _ABORTED, _unreachable(error) if error.sqlstate == "57P03" else error
             if refusal is None or refusal.sqlstate != "40003":
                 await self._end(timestamp, refusal)
         finally:
@@ -170,9 +175,15 @@ class CommitProcess:
             if not self.answer.done():
                 self.answer.set_result(None if self._transaction.committed else unknown_outcome())
 
+    def _is_given_up(self) -> bool:
+        """Whether the client waits no more. It may have looked for the rows, and must not get them afterwards."""
+        return self.answer.done() and (self.answer.cancelled() or self.answer.result() is not None)
+
     async def _attempt(self) -> Timestamp | None:
-        """The commit timestamp; 0 if another has aborted it; None if a leader has changed. Raises a refusal."""
+        """The commit timestamp; 0 if it is aborted; None if a leader has changed. Raises a refusal."""
         transaction, locks = self._transaction, self._transaction.row_locks
+        if transaction.marking and self._is_given_up():
+            return _ABORTED
         if not transaction.marking and self._needs_streaming():
             await preemptible(stream(self._coordinator, transaction, everything=True))
         parts = self._parts()

@@ -19,7 +19,7 @@ from shardforge.shard.access import Shard, ask_all
 from shardforge.shard.descriptor import Span
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder
 from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import LockFree, LockRow, MovedError, Patience, Unlock
+from shardforge.shard.leader.messages import Check, LockFree, LockRow, MovedError, Patience, Unlock
 from shardforge.shard.router import Router
 from shardforge.shard.waiting import ended
 from shardforge.storage.damage import DamageError
@@ -78,6 +78,13 @@ class RowLocks:
         """The roll call of its oldest lock in a span."""
         rolls = [roll for shard, roll in self.shards.items() if shard.descriptor.span.overlaps(span.start, span.end)]
         return min(rolls, default=INFINITY)
+
+    async def check(self) -> None:
+        """Raise 40001 unless the locks have stood until now (rule R4). Raises 57P03."""
+        answers: list[object] = [None]
+        while None in answers:
+            rolls = [(shard, roll) for shard, roll in self.present().items() if roll != INFINITY]
+            answers = await ask_all([(shard, Check(self._txn, roll, INFINITY, None)) for shard, roll in rolls])
 
     def next_step(self) -> int:
         """The number of its next call."""

@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from shardforge.errors import QueryError, TransactionError, serialization_failure
+from shardforge.errors import DatabaseError, QueryError, TransactionError, serialization_failure
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, free_later, takes_long, yield_now, yield_point
@@ -46,6 +46,8 @@ _FETCHED = 256
 """Keys whose newest versions are read together, in a millisecond or two."""
 _MANY = 64
 """Keys locked at once from which on their newest versions are read together."""
+_OF_ROWS: Final = ("21", "22", "23", "44", "P0")
+"""The classes of errors that depend on the rows which a transaction has seen."""
 _WRITE_STRENGTH = LockStrength.NO_KEY_UPDATE
 _PATIENCE: Final = {
     WaitPolicy.BLOCK: Patience.ALWAYS,
@@ -506,6 +508,15 @@ class Transaction:
             self.writes.forget_undo()
 
     # ---- the end ---------------------------------------------------------------------------------
+
+    async def cause_of(self, error: DatabaseError) -> DatabaseError:
+        """The error to tell for a statement that has failed. Who has lost locks may have met what they kept away."""
+        if self._open and self.locks and error.sqlstate.startswith(_OF_ROWS):
+            try:
+                await self.row_locks.check()
+            except DatabaseError as lost:
+                return lost
+        return error
 
     async def commit(self) -> None:
         """Make the writes durable and visible, all or none.

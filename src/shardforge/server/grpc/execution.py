@@ -19,6 +19,7 @@ from shardforge.errors import (
     unsupported,
 )
 from shardforge.scheduler import sliced, yielding
+from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import yield_now
 from shardforge.server.formats import ParameterDecoder, decoded
 from shardforge.server.grpc.access import Client, Credentials
@@ -338,7 +339,7 @@ class _Run:
     async def _failed(self, error: DatabaseError) -> DatabaseError:
         session = self._session
         self.failure = error
-        await session.fail()
+        self.failure = error = await followed_by(session.cause_of(error), session.fail)
         self._log.failed(session, "grpc", error)
         return error
 

@@ -317,6 +317,7 @@ class Conversation:
 
     async def _failed(self, error: DatabaseError) -> None:
         session = self.session
+        error = await session.cause_of(error)
         await session.fail()
         await self._extended.end_transaction()
         self._log.failed(session, self._kind, error)

@@ -13,9 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
-from shardforge.errors import QueryError, too_deep
+from shardforge.errors import DatabaseError, QueryError, too_deep
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import preemptible, takes_long
@@ -162,9 +163,9 @@ class Session(SessionState):
         if transaction is not None and transaction.undecided:  # or it is answered before a majority has it
             commit.finish_in_background(self, transaction, logged, self.advisory, self._drop_temporary)
         if failure is not None:
-            if transaction is not None:
-                await transaction.rollback()
-            await self._ended(committed=False)
+            if transaction is not None and isinstance(failure, DatabaseError):
+                failure = await undone_by(transaction.cause_of(failure), partial(self._abandon, transaction))
+            await self._abandon(transaction)
             raise failure
         announcement = None
         if transaction is not None:
@@ -173,6 +174,11 @@ class Session(SessionState):
                 announcement = commit.publish(self, transaction, logged)
         await commit.conclude(announcement, self._ended)
         return True
+
+    async def _abandon(self, transaction: Transaction | None) -> None:
+        if transaction is not None:
+            await transaction.rollback()
+        await self._ended(committed=False)
 
     async def rollback(self) -> None:
         """Roll back what is open and end the block."""
@@ -217,6 +223,10 @@ class Session(SessionState):
         """Commit the implicit transaction, if no BEGIN has been given."""
         if not self.settled:
             await self.commit()
+
+    async def cause_of(self, error: DatabaseError) -> DatabaseError:
+        """The error to tell for a statement that has failed. It is asked before `fail`."""
+        return error if self._transaction is None else await self._transaction.cause_of(error)
 
     async def fail(self) -> None:
         """A statement has failed: the block, or the implicit transaction, can only be rolled back."""
@@ -386,15 +396,18 @@ class Session(SessionState):
         return result
 
     async def _execute(self, text: str, params: Sequence[Any]) -> tuple[list[Row], str]:
+        result: tuple[list[Row], str] = [], ""
+        failure: DatabaseError | None = None
         try:
             prepared = self.prepare(text)
-            result = (
-                ([], "")
-                if prepared is None
-                else await self.fetch_all(await run_undescribed(self.run, prepared, params))
-            )
+            if prepared is not None:
+                result = await self.fetch_all(await run_undescribed(self.run, prepared, params))
         except RecursionError:
             raise too_deep() from None
+        except DatabaseError as error:
+            failure = error
+        if failure is not None:
+            raise await self.cause_of(failure)
         await self.finish_implicit()
         return result
 
