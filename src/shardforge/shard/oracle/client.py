@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, cast
 
-from shardforge.errors import DatabaseError
+from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.shard.access import Access
 from shardforge.shard.descriptor import META_START
@@ -99,7 +99,7 @@ class Oracle:
         waiter: asyncio.Future[Timestamp] = asyncio.get_running_loop().create_future()
         if not self._waiting and len(self._under_way) < UNDER_WAY_MAX:
             self._under_way.append(self.last)
-            _ = self._tasks.spawn(self._fetch(self.last))
+            self._tasks.spawn(self._fetch(self.last)).add_done_callback(self._fetch_ended)
         self._waiting.append(waiter)
         return await waiter
 
@@ -109,9 +109,10 @@ class Oracle:
             try:
                 numbers = await self.ask(Draw(self.roster.version, len(waiters)))
             except DatabaseError as error:
-                for waiter in waiters:
-                    if not waiter.done():
-                        waiter.set_exception(error)
+                _fail(waiters, error)
+            except asyncio.CancelledError:
+                self._waiting += waiters
+                raise
             else:
                 for waiter, number in zip(waiters, numbers, strict=True):
                     settle(waiter, Timestamp(number))
@@ -119,6 +120,12 @@ class Oracle:
             since = self.last
             self._under_way.append(since)
         self._under_way.remove(since)
+
+    def _fetch_ended(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled():
+            waiters, self._waiting = self._waiting, []
+            self._under_way.pop()
+            _fail(waiters, ConsensusError("the node is stopping"))
 
     async def refresh(self) -> Timestamp:
         """Learn the present roster, and return the last timestamp that was given. It costs the controller no entry."""
@@ -137,3 +144,9 @@ class Oracle:
     async def report_exit(self, start: int) -> None:
         """Have a process declared dead at once. Requires: it has exited."""
         await self.ask(Leave(start))
+
+
+def _fail(waiters: list[asyncio.Future[Timestamp]], error: DatabaseError) -> None:
+    for waiter in waiters:
+        if not waiter.done():
+            waiter.set_exception(error)
