@@ -17,6 +17,8 @@ BUSY = 0.7
 LOAD_MIN = 50.0
 """Fewer requests a second are not what keeps a process busy, and make nobody a shard's user."""
 SMOOTHING_SECONDS = 3.0
+STEADY_SHARE = 0.25
+"""The load is steady while its measurements are within this share of its smoothed figures."""
 USER_SECONDS = 30.0
 """A node becomes a shard's user by sending most of its requests for so long."""
 
@@ -47,6 +49,8 @@ class Usage:
         self.shards: dict[ShardId, ShardUse] = {}
         self._sender_since: dict[ShardId, float] = {}
         self._now = now
+        self.steady = True
+        """Whether shards can be compared. While the load rises or falls, they differ by when they were measured."""
 
     def note(
         self, processes: Mapping[NodeId, ProcessUse], shards: Mapping[ShardId, ShardUse | None], now: float
@@ -67,6 +71,9 @@ class Usage:
                 if use.sender != old.sender or use.rate < LOAD_MIN:
                     self._sender_since[shard] = now
                 self.shards[shard] = use._replace(rate=smooth(old.rate, use.rate))
+        measured = {shard: use.rate for shard, use in shards.items() if use is not None}
+        smoothed = sum(self.shards[shard].rate for shard in measured)
+        self.steady = abs(sum(measured.values()) - smoothed) <= STEADY_SHARE * smoothed + LOAD_MIN
 
     def user(self, shard: ShardId) -> NodeId | None:
         """The node that has sent most of a shard's requests for a while."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import groupby
 from random import Random
 
 import pytest
@@ -140,3 +141,11 @@ def test_splits_end_when_shards_are_fine_enough() -> None:
 def test_nothing_is_split_where_no_other_process_can_lead() -> None:
     assert split(busy(1), shard(1, load=9000), shard(1, number=2)) == []
     assert split(busy(1, 0), shard(1, learners=(2,), load=9000), shard(1, learners=(2,), number=2)) == []
+
+
+def test_shards_are_not_compared_while_their_load_rises_or_falls() -> None:
+    usage, steady = Usage(0), []
+    for second, rate in enumerate([0] + [1000] * 10 + [0] * 15, 1):
+        usage.note({}, {1: ShardUse(rate), 2: ShardUse(rate), 3: None}, second)
+        steady.append(usage.steady)
+    assert [state for state, _ in groupby(steady)] == [True, False, True, False, True]

@@ -407,7 +407,7 @@ class ClusterController:
         view, reshaped = self.view(), self.map.busy
         pending = dict(self.history.transfers)
         known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard everybody yet
-        due = known and (hurried or now - self._balanced_at > BALANCE_SECONDS)
+        due = known and self.usage.steady and (hurried or now - self._balanced_at > BALANCE_SECONDS)
         balancing = whole and (due or len(shards) == 2)  # the only data shard follows the controller at once
         if balancing:
             self._balanced_at = now
