@@ -67,7 +67,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "newest reads do not wait": (
         scenes.a_read_without_a_timestamp_meets_an_intent,
-        mutated(Leader.newest_now, "key in self.pending.by_key or ", ""),
+        mutated(Leader.newest_now, "self.pending.by_key.get(key)", "None"),
     ),
     "newest timestamps are forgotten": (
         scenes.a_short_scan_at_the_leader_follows_a_commit,

@@ -19,7 +19,7 @@ from shardforge.ids import Timestamp, TxnId, start_of
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.application import nothing_prepared
-from shardforge.shard.command import Command, Commit, CommitRecord, KeyValue, Outcome, Prepare
+from shardforge.shard.command import Command, Commit, CommitRecord, KeyValue, Outcome, Prepare, intent_at
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
 from shardforge.shard.leader.load import Load
@@ -163,13 +163,21 @@ class Leader(ShardReader):
 
     def newest_now(self, key: bytes) -> Entry | None:
         """The newest committed version, if that is known without waiting (rule R2)."""
-        if key in self.pending.by_key or not self.lease.held():
+        commit = self.pending.by_key.get(key)
+        if not self.lease.held() or (commit is not None and not commit.committed):
             return None
         self.count(key)
         try:
-            return self.newest(key)
+            return self.newest(key) if commit is None else self._unresolved(key, commit)
         except (DamageError, LargeRowError):  # a call can wait for the repair, or read in slices
             return None
+
+    def _unresolved(self, key: bytes, commit: PendingCommit) -> Entry | None:
+        """The version that a committed intent will become, unless it may take long to read."""
+        if commit.values is not None:
+            return commit.timestamp, commit.values[key]
+        intent = None if self.engine.has_large_values else intent_at(self.engine, key)
+        return (commit.timestamp, intent.value) if intent is not None and intent.txn == commit.txn else None
 
     def closed_below(self, timestamp: Timestamp) -> Timestamp:
         """The newest timestamp, up to one that was drawn, whose commits are all in the engine. It takes the lease."""
