@@ -54,6 +54,7 @@ class Member:
                 config,
                 cluster=replace(config.cluster, bind_address="127.0.0.1:0", data_directory=str(folder)),
                 raft=replace(config.raft, election_timeout_ms=PATIENCE_MS),
+                sql=replace(config.sql, auto_analyze=False),  # it would count for whichever workload it meets
             ),
             seeds=seeds,
         )
