@@ -437,7 +437,7 @@ async def _end_transaction(frame: Frame, statement: syntax.EndTransaction) -> Si
         await cursor.materialize()
         cursor.survives = True
     if statement.commit:
-        await frame.host.commit()
+        await frame.host.commit(midway=True)
     else:
         await frame.host.rollback()
     for name, value in modes:

@@ -11,6 +11,7 @@ Source: PostgreSQL 15, chapter 55.2.2 (simple and extended query), and ROLLBACK 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -142,12 +143,16 @@ class Session(SessionState):
 
     # ------------------------------------------------------------ transactions
 
-    async def commit(self) -> bool:
-        """Commit what is open and end the block; False when the block had failed and was rolled back instead."""
+    async def commit(self, *, midway: bool = False) -> bool:
+        """Commit what is open and end the block; False when the block had failed and was rolled back instead.
+
+        `midway`: the statement goes on afterwards, so a cancellation that comes too late for the commit is raised.
+        """
         if self.status == "E":
             await self.rollback()
             return False
         transaction, self._transaction = self._transaction, None
+        cancelled = False
         logged: Publication | None = None
         failure: BaseException | None = None
         try:
@@ -157,7 +162,7 @@ class Session(SessionState):
             if transaction is not None:
                 if self.overlay is not None:
                     logged = await self.instance.catalog.publisher.log(transaction, self.overlay)
-                await commit.decide(self.instance, transaction)
+                cancelled = await commit.decide(self.instance, transaction)
         except BaseException as error:  # noqa: BLE001 - it is raised again
             failure = error
         if transaction is not None and transaction.undecided:  # or it is answered before a majority has it
@@ -172,7 +177,8 @@ class Session(SessionState):
             self.instance.telemetry.committed(self.database)
             if logged is not None and not transaction.undecided:
                 announcement = commit.publish(self, transaction, logged)
-        await commit.conclude(announcement, self._ended)
+        if (await commit.conclude(announcement, self._ended) or cancelled) and midway:
+            raise asyncio.CancelledError
         return True
 
     async def _abandon(self, transaction: Transaction | None) -> None:

@@ -18,8 +18,8 @@ DECISION_SECONDS: Final = 1.0
 """How long a commit that is cancelled has to be decided: a majority that is there needs milliseconds."""
 
 
-async def decide(instance: Instance, transaction: Transaction) -> None:
-    """Commit. Cancelled meanwhile it waits for the decision and tells it, and 40003 if there is none in time.
+async def decide(instance: Instance, transaction: Transaction) -> bool:
+    """Commit; whether that was cancelled. It still tells the decision then, or 40003 if there is none in time.
 
     Where this process may have been declared dead, there is none in time: the session ends at once.
     """
@@ -29,13 +29,14 @@ async def decide(instance: Instance, transaction: Transaction) -> None:
     except asyncio.CancelledError as error:
         cancelled = error
     if cancelled is None:
-        return
+        return False
     if transaction.undecided and instance.store.coordinator.serves():
         await _decision(transaction)
     if transaction.undecided:
         raise unknown_outcome()
     if not transaction.committed:
         raise cancelled
+    return True
 
 
 async def _decision(transaction: Transaction) -> None:
@@ -66,10 +67,10 @@ def publish(session: SessionState, transaction: Transaction, logged: Publication
     return announcement
 
 
-async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., Awaitable[None]]) -> None:
+async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., Awaitable[None]]) -> bool:
     """`end` a committed transaction once all processes have its definitions: its advisory locks last until then.
 
-    A cancellation comes too late: raised, it would say that nothing was done. Raises 40003 if others take long then.
+    It returns whether it was cancelled: raised, that would say that nothing was done. Raises 40003 if others take long.
     """
     cancelled = False
     try:
@@ -79,11 +80,11 @@ async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., A
     except asyncio.CancelledError:
         cancelled = True
     if not cancelled:
-        return
+        return False
     try:
         await end(committed=True)
         if announcement is None or (await asyncio.wait({announcement}, timeout=DECISION_SECONDS))[0]:
-            return
+            return True
     except asyncio.CancelledError:
         raise unknown_outcome() from None  # cancelled again: who did that is in a hurry
     raise unknown_outcome()
