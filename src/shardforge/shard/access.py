@@ -110,9 +110,7 @@ class Shard:
         while not self.retired:
             data = b""
             if self.tenure:
-                body = encode((self.id, self.tenure, number, repeated, None if working else call))
-                sent = access.network.call(self.node, METHOD, body, seconds + len(body) / BYTES_A_SECOND)
-                self._sent[sent] = None
+                sent = self._send(number, repeated, None if working else call, seconds)
                 try:
                     data = await sent
                 except NetworkError as error:
@@ -134,6 +132,27 @@ class Shard:
                 await self._retirement.wait(pause)
                 repeated, pause, seconds = True, min(2 * pause, PAUSE_SECONDS_MAX), 2 * ANSWER_SECONDS
         raise MovedError
+
+    def _send(self, number: int, repeated: bool, call: Call | None, seconds: float) -> asyncio.Future[bytes]:
+        body = encode((self.id, self.tenure, number, repeated, call))
+        sent = self._access.network.call(self.node, METHOD, body, seconds + len(body) / BYTES_A_SECOND)
+        self._sent[sent] = None
+        return sent
+
+    def send_once(self, call: Call) -> asyncio.Future[bytes]:
+        """Send a call that only reads to a leader in another process. `answer_in` has to follow."""
+        self._access.calls += 1
+        return self._send(self._access.calls, False, call, ANSWER_SECONDS)
+
+    def answer_in(self, sent: asyncio.Future[bytes]) -> Any:
+        """The answer that `send_once` has got. None: it takes `ask`, which also explains what went wrong."""
+        del self._sent[sent]
+        if sent.cancelled() or sent.exception() is not None or sent.result() in (MOVED, WORKING):
+            return None
+        try:
+            return decode(sent.result(), of_calls=False)
+        except NetworkError:
+            return None
 
     def _unreachable(self) -> ConsensusError:
         failure = self._access.failure(self)

@@ -17,7 +17,7 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError, Transacti
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.server.begun import PARK
 from shardforge.server.pgwire import backend, frontend
-from shardforge.server.pgwire.conversation import Conversation
+from shardforge.server.pgwire.conversation import SLICE_MESSAGES, Conversation
 from shardforge.server.pgwire.flow import Flow
 from shardforge.server.pgwire.greeting import Closed, Greeting
 from shardforge.server.pgwire.startup import greet
@@ -124,7 +124,7 @@ class Connection(asyncio.Protocol):
 
     def _take(self, messages: list[frontend.Message]) -> None:
         """Answer messages, or keep them for the flow."""
-        if self._flow.parked:
+        if self._flow.parked and (self.conversation is None or self.conversation.fetch is None):
             self._answer(messages)
             return
         self._queue(messages)
@@ -141,7 +141,25 @@ class Connection(asyncio.Protocol):
                 return
             messages = messages[answered:]
         self._queue(messages)
-        self._flow.resume()
+        if conversation is not None and conversation.fetch is not None:
+            conversation.fetch.sent.add_done_callback(self._fetched)
+        else:
+            self._flow.resume()
+
+    def _fetched(self, _sent: object) -> None:
+        """The first message has waited for a row of another process."""
+        assert self.conversation is not None, "it has asked for the row"
+        answered = self.conversation.end_fetch(self._messages[0][1])
+        if answered:
+            self._queued_bytes -= len(self._messages.popleft()[1])
+        # A long queue would be copied for each of its statements.
+        if not answered or self._malformed is not None or len(self._messages) > SLICE_MESSAGES:
+            self._flow.resume()
+            return
+        messages, self._queued_bytes = list(self._messages), 0
+        self._messages.clear()
+        self._read_again()
+        self._answer(messages)
 
     def _read_on(self) -> None:
         if self._reading and not self._joining and not self.lost and self.transport is not None:
@@ -309,7 +327,10 @@ class Connection(asyncio.Protocol):
             self.cancel_reason = reason
             self._flow.cancel()
             return
-        if self.conversation.pauses:
+        fetch = self.conversation.fetch
+        if fetch is not None:
+            fetch.sent.cancel()
+        if fetch is not None or self.conversation.pauses:
             self.conversation.cancelled = reason
 
     def settle(self) -> None:

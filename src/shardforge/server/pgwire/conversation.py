@@ -33,6 +33,7 @@ from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.types.encodings import UTF8
+from shardforge.txn.newest import Fetch
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
@@ -82,6 +83,9 @@ class Conversation:
         """When the flow's time slice ends; 0: it has just waited."""
         self._begun: Begun | None = None
         """The first message of those that `answer_now` has left, if it is half done."""
+        self.fetch: Fetch | None = None
+        """The row for which that message waits instead. The flow stays parked meanwhile."""
+        self._fetch_began = 0.0
         self._immediate: dict[int, Callable[[bytes], bool]] = {
             PARSE: self._parse,
             BIND: self._bind,
@@ -161,7 +165,7 @@ class Conversation:
                 handler = immediate.get(kind)
                 if handler is not None and handler(body):
                     continue
-                if kind == TERMINATE or self.ending:
+                if kind == TERMINATE or self.ending or (kind == EXECUTE and self._begin_fetch()):
                     return count
                 begun = yielding.begun(Begun, self._carry_out(kind, body))
                 if not begun.ended:
@@ -170,6 +174,28 @@ class Conversation:
         except Exception:  # noqa: BLE001
             return count  # of a handler: nothing was done, and it fails again, or takes long
         return len(messages)
+
+    def _begin_fetch(self) -> bool:
+        self.fetch = self.session.fetch()
+        if self.fetch is None:
+            return False
+        self._fetch_began = perf_counter()
+        self._start_timer()
+        self.output.send_due()
+        return True
+
+    def end_fetch(self, body: bytes) -> bool:
+        """Answer the Execute whose fetch has ended. False: nothing was done, and it takes the flow."""
+        fetch, self.fetch = self.fetch, None
+        assert fetch is not None, "it was begun"
+        self._timer.stop(goes_on=True)
+        try:
+            wanted = self.cancelled is None and not self.ending and not self._connection.cancelled
+            return fetch.show() and wanted and yielding.tried(self._execute_since, body, self._fetch_began)
+        except Exception:  # noqa: BLE001
+            return False  # it fails again, or takes long
+        finally:
+            fetch.hide()
 
     def _may_go_on(self) -> bool:
         return self.output.writable and self._now_ns() <= self._slice_ends
@@ -288,10 +314,7 @@ class Conversation:
     async def _guarded(self, kind: int, statement: Awaitable[None]) -> None:
         """Run with the statement timeout; a cancellation becomes the error that explains it."""
         connection = self._connection
-        self._timer.start(self.session.settings.statement_timeout_ms)
-        if self._timeout is not None:
-            self._timeout.cancel()
-            self._timeout = None
+        self._start_timer()
         self.running = True
         try:
             await statement
@@ -314,6 +337,13 @@ class Conversation:
             self.running = False
             self._timer.stop(goes_on=kind in (PARSE, BIND))
             connection.settle()
+
+    def _start_timer(self) -> None:
+        """The statement's clock takes the place of the idle one."""
+        self._timer.start(self.session.settings.statement_timeout_ms)
+        if self._timeout is not None:
+            self._timeout.cancel()
+            self._timeout = None
 
     async def _failed(self, error: DatabaseError) -> None:
         session = self.session
@@ -447,12 +477,14 @@ class Conversation:
         return True
 
     def _execute_now(self, body: bytes) -> bool:
+        return self._execute_since(body, perf_counter())
+
+    def _execute_since(self, body: bytes, begun: float) -> bool:
         name, rows_max = ("", 0) if body == WHOLE_PORTAL else frontend.read_execute(body)
         portal = self._extended.portals.get(name)
         if portal is None or portal.prepared is None:
             return False
         session, prepared = self.session, portal.prepared
-        begun = perf_counter()
         self._kind = prepared.kind
         session.begin_statement(prepared.text)
         if not self._extended.execute_now(portal, rows_max):

@@ -48,6 +48,7 @@ from shardforge.sql.session.transaction import as_of, commit, older_snapshot, on
 from shardforge.sql.session.transaction.savepoint import Savepoints
 from shardforge.sql.session.transaction.table_locks import locked
 from shardforge.txn.coordinator import Transaction
+from shardforge.txn.newest import Fetch
 
 
 def _changed(prepared: Prepared, rows: list[Row]) -> Outcome:
@@ -288,6 +289,11 @@ class Session(SessionState):
         if short is not None and self._reads_newest() and self.is_fresh(prepared):
             return selected(prepared.columns, short.rows_now(None, self.context_for(prepared), params))
         return self._run_within(prepared, executable, params)
+
+    def fetch(self) -> Fetch | None:
+        """Ask for the row of another process, if `run_now` has just declined for want of that alone."""
+        context = self._context
+        return None if context is None or context.newest is None else context.newest.fetch()
 
     def _run_within(self, prepared: Prepared, executable: Executable, params: Sequence[Any]) -> Outcome | None:
         """As `run_now`, in the session's transaction."""

@@ -14,6 +14,7 @@ from shardforge.sql.execute.context import ExecContext, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.rows import may_wait
+from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.newest import Latest, Newest
@@ -35,6 +36,10 @@ class AtOnce:
     def __init__(self, root: Operator, reads_one_key: bool) -> None:
         self._root = root
         self.reads_one_key = reads_one_key
+        scan = root.first_scan()
+        self._one_key = (
+            scan.access if reads_one_key and isinstance(scan, TableScanOperator) and scan.access.single else None
+        )
         self._left_out = 0
 
     def rows_now(
@@ -51,7 +56,10 @@ class AtOnce:
             newest = context.newest = Newest(context.coordinator)
         newest.enter(transaction)
         try:
-            return self._tried(Run(context, params, newest))
+            run, access = Run(context, params, newest), self._one_key
+            if access is not None and newest.may_lack and newest.lacks(access.key((), run)):
+                return None
+            return self._tried(run)
         finally:
             newest.enter(None)
 
@@ -73,6 +81,8 @@ class AtOnce:
         self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
     ) -> list[Row]:
         """The rows as they are now, in a transaction or outside any. Requires: `reads_one_key`."""
+        if context.newest is not None:
+            context.newest.missing = None
         rows: list[Row] = []
         await _collect(self._root.open(Run(context, params, Latest(context.coordinator, transaction))), rows)
         return rows
