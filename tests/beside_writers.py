@@ -21,6 +21,7 @@ from shardforge.sql.session.commands.ddl_context import begin_ddl
 from shardforge.sql.session.session import Session
 from shardforge.txn.coordinator import Isolation
 from tests.inprocess import open_feeds, run, running_node, session_of
+from tests.three_nodes import until
 
 Scenario = Callable[[Node, Session], Awaitable[None]]
 ROWS = rewrite.ROWS_UNDER_THE_LOCK + 500
@@ -85,12 +86,11 @@ async def indexes_agree(node: Node, session: Session, name: str = "t") -> None:
 
 
 async def nothing_is_held(node: Node) -> None:
-    """No lock, no snapshot, no feed."""
+    """No lock, no snapshot, no feed, but for the moments in which the controller or the purge reads."""
     assert node.instance is not None
     coordinator = node.instance.store.coordinator
-    assert not list(node.instance.catalog.locks.held())
-    assert not open_feeds(coordinator)
-    assert not len(coordinator.snapshots)
+    locks = node.instance.catalog.locks
+    await until(lambda: not (list(locks.held()) or open_feeds(coordinator) or len(coordinator.snapshots)))
 
 
 class Gate:

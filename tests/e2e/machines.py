@@ -26,11 +26,12 @@ def processes(machine: ServerProcess) -> dict[int, int]:
 
 
 def runs(process: int) -> bool:
-    """Whether a process is there, and no corpse."""
+    """Whether a process is there, and no corpse. Its files stay locked until its last thread has ended."""
     try:
-        return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+        status = Path(f"/proc/{process}/status").read_text()
     except OSError:
         return False
+    return "State:\tZ" not in status or "Threads:\t1\n" not in status
 
 
 def copies(machine: ServerProcess) -> list[int]:

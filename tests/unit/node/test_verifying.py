@@ -113,6 +113,7 @@ async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(thr
 @given_by(on_three)
 async def test_what_cannot_be_compared_is_told(three: Three):
     serving = await three.serving()
+    await until(lambda: serving.controller is not None and serving.controller.map.whole)
     lost = serving.id % 3 + 1
     three.fabric.isolate(NodeId(lost))
     network = three.fabric.nodes[NodeId((serving.id + 1) % 3 + 1)]

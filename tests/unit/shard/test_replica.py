@@ -583,8 +583,9 @@ async def test_after_a_failed_sync_the_shard_stops_and_the_outcome_is_unknown(st
 @given_by(on_failing_logs)
 async def test_a_shard_that_cannot_prepare_aborts_the_transaction(store, logs, stopped):
     logs[2].fails = True
-    with pytest.raises(ConsensusError, match="shard 2 has stopped"):
+    with pytest.raises(TransactionError, match="shard 2 has stopped") as caught:
         await write(store, {A: b"2", b"h\x00\x00aa": b"2", B: b"2"})
+    assert caught.value.sqlstate == "40001"
     assert await store.coordinator.read_latest(A) == b"1"
     await write(store, {A: b"3"})
     assert stopped == [2]

@@ -15,7 +15,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
-from tests.peers import until
+from tests.three_nodes import until
 
 ROWS = 5000
 SMALL = replace(
@@ -298,7 +298,7 @@ async def test_it_outlives_its_leaders_and_leaves_nothing(node: Node, *, end: st
     await run(session, end)
     await at_rest(node)
     assert await run(session, "SELECT count(*) FROM t") == [(rows,)]
-    assert not store.coordinator.active
+    await until(lambda: not store.coordinator.active)  # the controller has short transactions of its own
 
 
 @given_by(on_node)

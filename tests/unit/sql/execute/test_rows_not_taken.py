@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.pairs import pair
-from tests.peers import until
+from tests.three_nodes import until
 
 TAKE = "SELECT id FROM job ORDER BY id FOR UPDATE SKIP LOCKED"
 SCHEMA = f"""
@@ -55,7 +55,7 @@ async def test_a_cursor_locks_the_newest_version_and_gives_no_row_twice() -> Non
         await one.execute("DELETE FROM job WHERE id = 5; INSERT INTO job VALUES (0)")
         assert await one.fetch("FETCH 2 FROM c") == [(3, 5), (6, 0)]
         await one.execute("COMMIT")
-        assert not both.other.instance.store.coordinator.snapshots
+        await until(lambda: not both.other.instance.store.coordinator.snapshots)
 
 
 async def test_a_statement_that_begins_again_takes_an_advisory_lock_once() -> None:
