@@ -297,9 +297,9 @@ class _Simulation:
                 wrong.append(f"shard {shard}: replicas stay at {applied}")
             elif len(copies) != wanted or len(voters) != 1:
                 wrong.append(f"shard {shard}: {len(copies)} replicas, voters {sorted(voters)}")
-            elif len({_checksum(replica) for replica in copies}) > 1:
+            elif len({_checksum(replica) for replica in copies if replica.is_whole}) > 1:
                 wrong.append(f"shard {shard}: replicas differ at {applied[0]}")
-            elif any(replica.damage for replica in copies):
+            elif not all(replica.is_whole for replica in copies):  # also by damage that the checksum has just met
                 wrong.append(f"shard {shard}: a replica stays damaged")
         return wrong
 
