@@ -215,7 +215,9 @@ class Conversation:
             self._timeout = self._connection.loop.call_later(milliseconds / 1000, self._idle_too_long)
 
     def waits(self) -> None:
-        """The running statement waits: send the client what has been answered so far."""
+        """The running statement waits: send the client what has been answered so far, and its notices."""
+        if self.session.notices:  # before anybody can see that it waits
+            self.output.speak()
         self.output.send_due()
         self._slice_ends = 0
 
