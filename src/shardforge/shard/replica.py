@@ -57,7 +57,7 @@ from shardforge.storage.files import NoSpaceError
 
 _log = logging.getLogger("shardforge.shard")
 
-DEFER_SECONDS = 0.01
+DEFER_SECONDS = 0.05
 """How long background commands wait for company."""
 RUN_BYTES = 32 * 1024
 """A follower applies small entries of so many bytes in all at once."""
@@ -113,6 +113,10 @@ class Replica(GroupMember):
 
     def _defer_is_over(self) -> None:
         self._defer_timer = None
+        self.hurry()
+
+    def hurry(self) -> None:
+        """Propose what is deferred, without waiting for company any longer."""
         if self._proposals.undefer():
             self._wake_pump()
 

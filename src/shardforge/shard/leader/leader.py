@@ -190,6 +190,8 @@ class Leader(ShardReader):
         """Return when a mark is worth another look. Raises MovedError; 57P03 when nobody can decide its commit."""
         settled = Signal()
         commit.when_settled(settled.send)
+        if commit.committed:
+            self.replica.hurry()
         access = self.leaders.access
         stopped = commit.anchor and access.failure(access.router.shard_of(commit.anchor)) is not None
         if not await settled.wait(0.0 if stopped else DECISION_SECONDS) and commit.anchor and not commit.ending:
