@@ -10,6 +10,7 @@ import pytest
 from shardforge.node import Node
 from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import conversation
+from shardforge.server.pgwire.delivery import Delivery
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.peers import until
@@ -162,3 +163,13 @@ async def test_a_routine_is_heard_before_it_ends(node: Node) -> None:
         assert await client.take(1) == ["NOTICE 00000 begun"]
         await other.ask(query("SELECT pg_advisory_unlock(1)"))
         assert await client.until(b"Z") == ["NOTICE 00000 done", "C DO", "Z I"]
+
+
+@given_by(with_node)
+async def test_a_notice_is_sent_before_its_statement_waits(node: Node, *, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Delivery, "wake", lambda _: None)  # another session may ask before the loop's next pass
+    body = "BEGIN RAISE NOTICE 'begun'; PERFORM pg_advisory_lock(1); END"
+    async with asyncio.timeout(20), await Wire.connect(node) as client, await Wire.connect(node) as other:
+        await other.ask(query("SELECT pg_advisory_lock(1)"))
+        client.send(query(f"DO $${body}$$"))
+        assert await client.take(1) == ["NOTICE 00000 begun"]
