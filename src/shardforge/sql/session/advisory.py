@@ -59,9 +59,9 @@ class SessionLocks:
         self.journal: list[tuple[bytes, bool, int]] = []
         """How the session's own counts have changed in this transaction, as (key, shared, by how much)."""
         self._asked: bytes | None = None
-        self._undecided = 0
+        self._keepers = 0
         self._kept: dict[bytes, None] = {}
-        """The locks that were given back while a commit of the session was undecided."""
+        """The locks that were given back during `keep`."""
 
     def _key(self, number: tuple[int, int, int]) -> bytes:
         return Tag(self._session.catalog.database.id, *number).packed()
@@ -182,16 +182,17 @@ class SessionLocks:
         finally:  # a cancellation keeps none
             self._forget_counts()
 
-    def keep_until_decided(self) -> Callable[[], None]:
+    def keep(self) -> Callable[[], None]:
         """Let nobody else have the session's locks before the result is called.
 
-        A commit is undecided. It may not have marked its rows yet, so the next holder would not see its writes.
+        The next holder counts on seeing what goes on in the background: an undecided commit, or the drop of temporary
+        tables.
         """
-        self._undecided += 1
-        return self._decided
+        self._keepers += 1
+        return self._let_go
 
-    def _decided(self) -> None:
-        self._undecided -= 1
+    def _let_go(self) -> None:
+        self._keepers -= 1
         self._relax_kept()
 
     def _relax_kept(self) -> None:
@@ -206,7 +207,7 @@ class SessionLocks:
         shared = holds.holds(shared=True)
         if not shared:
             self._held.pop(key, None)
-        if self._undecided or key == self._asked:  # to give that one back would withdraw the request
+        if self._keepers or key == self._asked:  # to give that one back would withdraw the request
             self._kept[key] = None
         else:
             self._client.set_back(self._number, key, LockStrength.SHARE if shared else None)

@@ -168,11 +168,12 @@ class Instance:
                 found[transaction.id] = session.process_id
         return found
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Do something that no session waits for."""
         task = asyncio.create_task(work)
         self.tasks.add(task)
         task.add_done_callback(self.tasks.discard)
+        return task
 
     async def end(self) -> None:
         """Give up what is still being done; the sessions have ended before."""

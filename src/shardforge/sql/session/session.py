@@ -12,7 +12,7 @@ Source: PostgreSQL 15, chapter 55.2.2 (simple and extended query), and ROLLBACK 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from typing import Any
@@ -430,7 +430,8 @@ class Session(SessionState):
     async def _leave(self) -> None:
         """Give up advisory locks, channels, statements and temporary tables. Each goes also if one before it fails."""
         leaving = ExitStack()
-        leaving.callback(self._drop_temporary)
+        keeps = self.advisory_holds and temporary.schema_of(self)
+        leaving.callback(self._drop_temporary, self.advisory.keep() if keeps else None)
         leaving.callback(self.instance.remove, self)
         leaving.callback(self.channels.close)
         leaving.callback(release_all, self.prepared)
@@ -439,5 +440,7 @@ class Session(SessionState):
         finally:
             leaving.close()
 
-    def _drop_temporary(self) -> None:
-        temporary.drop_in_background(self, Session)
+    def _drop_temporary(self, unlock: Callable[[], None] | None = None) -> None:
+        dropping = temporary.drop_in_background(self, Session)
+        if unlock is not None:  # as in PostgreSQL, the next holder of an advisory lock finds the tables gone
+            _ = self.instance.spawn(temporary.unlock_after(dropping, unlock))

@@ -23,6 +23,8 @@ from shardforge.txn.store import Store
 TRIES: Final = 10
 PAUSE_SECONDS: Final = 1.0
 """Between them: longer than most elections take."""
+UNLOCK_SECONDS: Final = 5.0
+"""The drop may wait for a session that waits for the advisory locks, and no search for deadlocks sees that."""
 
 log = logging.getLogger("shardforge.catalog")
 
@@ -59,12 +61,22 @@ async def discard(session: SessionState, execute: Callable[[str], Awaitable[obje
         del session.notices[notices:]  # of what went with it
 
 
-def drop_in_background(session: SessionState, new_session: Callable[..., Dropper]) -> None:
-    """Have a new session drop the temporary objects of a session that has ended."""
+def drop_in_background(session: SessionState, new_session: Callable[..., Dropper]) -> asyncio.Task[None] | None:
+    """Have a new session drop the temporary objects of a session that has ended, if it has any."""
     name = schema_of(session)
-    if name:
-        session.instance.process_ids.reserved.add(session.process_id)
-        session.instance.spawn(_drop_own(session, new_session, name))
+    if not name:
+        return None
+    session.instance.process_ids.reserved.add(session.process_id)
+    return session.instance.spawn(_drop_own(session, new_session, name))
+
+
+async def unlock_after(dropping: asyncio.Task[None] | None, unlock: Callable[[], None]) -> None:
+    """Free the advisory locks of an ended session once its temporary objects are gone."""
+    try:
+        if dropping is not None:
+            await asyncio.wait({dropping}, timeout=UNLOCK_SECONDS)
+    finally:
+        unlock()
 
 
 async def _drop_own(session: SessionState, new_session: Callable[..., Dropper], name: str) -> None:

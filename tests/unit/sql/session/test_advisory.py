@@ -220,3 +220,16 @@ async def test_a_holder_that_is_killed_lets_others_go_on() -> None:
         waiter.terminate()
         await waiting
         await judge.close()
+
+
+@given_by(play)
+async def test_the_next_holder_finds_the_temporary_tables_of_an_ended_session_gone(
+    node: Node, one: Session, two: Session, three: Session
+) -> None:
+    leaving = session_of(node)
+    await run(leaving, "CREATE TEMP TABLE scratch (n int)")
+    await run(leaving, "SELECT pg_advisory_lock(1)")
+    waiting = await begin_waiting(two, "SELECT pg_advisory_lock(1)")
+    await leaving.close()
+    await waiting
+    assert await run(two, "SELECT count(*) FROM pg_class WHERE relname = 'scratch'") == [(0,)]

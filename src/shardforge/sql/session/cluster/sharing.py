@@ -19,7 +19,7 @@ def share(instance: Instance, store: Store) -> None:
     instance.advisory = AdvisoryClient(store)
     instance.advisory.waits.transaction_of = instance.transaction_of
     instance.deadlocks = DeadlockSearch(store.coordinator, membership)
-    instance.spawn(instance.deadlocks.run())
+    _ = instance.spawn(instance.deadlocks.run())
     store.while_controller(partial(instance.advisory.control, store))
     for question in (*activity.QUESTIONS, *backends.QUESTIONS, lock_view.LOCKS):
         question.serve(instance, membership)

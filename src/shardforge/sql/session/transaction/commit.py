@@ -118,7 +118,7 @@ def finish_in_background(
     """
     owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
     catalog = session.instance.catalog
-    unlock = advisory.keep_until_decided()
+    unlock = advisory.keep()
     notify = session.channels.leave_behind() if session.channels.changed else None
 
     def ended(committed: bool) -> None:
