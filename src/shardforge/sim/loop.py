@@ -7,8 +7,10 @@ creation, so that sets of them are walked alike under every PYTHONHASHSEED.
 from __future__ import annotations
 
 import asyncio
-import heapq
-from collections.abc import Coroutine
+from collections import deque
+from collections.abc import Callable, Coroutine
+from contextvars import Context, copy_context
+from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
@@ -24,19 +26,19 @@ class SimTask(asyncio.Task[Any]):
         return self._number
 
 
-class _NoSelector:
-    """Stands where the real loop waits for sockets: it moves time instead."""
+class _Handle:
+    """A callback that is due, or has a time. asyncio's own handles would take a fifth of a simulation's time."""
 
-    def __init__(self, loop: SimLoop) -> None:
-        self._loop = loop
+    __slots__ = ("arguments", "callback", "context")
 
-    def select(self, timeout: float | None) -> list[Any]:
-        """Nothing becomes ready but timers."""
-        if timeout is None:
-            raise DeadlockError("nothing is left to run, and nothing is waited for")
-        if timeout > 0:
-            self._loop.advance()
-        return []
+    def __init__(self, callback: Callable[..., object], arguments: tuple[Any, ...], context: Context | None) -> None:
+        self.callback: Callable[..., object] | None = callback
+        self.arguments = arguments
+        self.context = copy_context() if context is None else context
+
+    def cancel(self) -> None:
+        """It is not to be called."""
+        self.callback, self.arguments = None, ()
 
 
 class DeadlockError(Exception):
@@ -44,12 +46,13 @@ class DeadlockError(Exception):
 
 
 class SimLoop(asyncio.BaseEventLoop):
-    """Virtual time, in seconds from 0."""
+    """Virtual time, in seconds from 0. Timers of the same moment fire in the order in which they were set."""
 
     def __init__(self) -> None:
         super().__init__()
         self._now = 0.0
-        self._selector = _NoSelector(self)
+        self._due: deque[_Handle] = deque()
+        self._timers: list[tuple[float, int, _Handle]] = []
         self._numbers = count(1)
         self.failures: list[dict[str, Any]] = []
         self.set_task_factory(self._make_task)  # type: ignore[arg-type]
@@ -62,16 +65,38 @@ class SimLoop(asyncio.BaseEventLoop):
         """The virtual time."""
         return self._now
 
-    def advance(self) -> None:
-        """Jump to the next timer."""
-        scheduled: list[asyncio.TimerHandle] = self._scheduled  # type: ignore[attr-defined]
-        while scheduled and scheduled[0].cancelled():
-            heapq.heappop(scheduled)._scheduled = False  # type: ignore[attr-defined]
-        if scheduled:
-            self._now = max(self._now, scheduled[0].when())
+    def call_soon(self, callback: Any, *arguments: Any, context: Context | None = None) -> Any:
+        """Call it in the next iteration."""
+        handle = _Handle(callback, arguments, context)
+        self._due.append(handle)
+        return handle
 
-    def _process_events(self, event_list: list[Any]) -> None:
-        """There are none."""
+    call_soon_threadsafe = call_soon  # there is only one thread
 
-    def _write_to_self(self) -> None:
-        """Nobody else wakes this loop."""
+    def call_later(self, delay: float, callback: Any, *arguments: Any, context: Context | None = None) -> Any:
+        """Call it after so many virtual seconds."""
+        return self.call_at(self._now + delay, callback, *arguments, context=context)
+
+    def call_at(self, when: float, callback: Any, *arguments: Any, context: Context | None = None) -> Any:
+        """Call it at a virtual time."""
+        handle = _Handle(callback, arguments, context)
+        heappush(self._timers, (when, next(self._numbers), handle))
+        return handle
+
+    def _run_once(self) -> None:
+        due, timers = self._due, self._timers
+        if not due:
+            while timers and timers[0][2].callback is None:
+                heappop(timers)
+            if not timers:
+                raise DeadlockError("nothing is left to run, and nothing is waited for")
+            self._now = max(self._now, timers[0][0])
+        while timers and timers[0][0] <= self._now:
+            due.append(heappop(timers)[2])
+        for _ in range(len(due)):
+            handle = due.popleft()
+            if (callback := handle.callback) is not None:
+                try:
+                    handle.context.run(callback, *handle.arguments)
+                except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the run reports it
+                    self.call_exception_handler({"message": f"Exception in callback {callback!r}", "exception": error})
