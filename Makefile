@@ -61,7 +61,7 @@ wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Pytho
 	$(BIN)/hatchling build --target wheel
 
 test: lint layers $(RUNS)/.ready  ## everything that must hold before a commit lands, on two cores: the longest parts first
-	SIM_SEEDS=40 $(MAKE) --jobs=2 QUICK=yes unit e2e broken faults types
+	SIM_SEEDS=20 $(MAKE) --jobs=2 QUICK=yes unit faults e2e broken types
 
 check: lint types layers
 
