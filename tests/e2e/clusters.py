@@ -19,6 +19,8 @@ from tests.e2e.servers import ServerProcess
 
 SETTLE_SECONDS_MAX = 60.0
 VERIFY_SECONDS = 30.0
+INCOMPLETE = 3
+"""The exit code of `cluster verify` when some replica could not be asked."""
 
 
 class ClusterProcesses:
@@ -86,7 +88,7 @@ class ClusterProcesses:
         raise AssertionError(f"no node tells the status: {said}")
 
     def verify(self) -> dict[str, Any]:
-        """Have all replicas compared, which must be equal; again while leaderships are on their way."""
+        """Have all replicas compared, which must be equal; again while leaderships or replicas are on their way."""
         end = time.monotonic() + VERIFY_SECONDS
         node = next(node for node in self.nodes.values() if node.process is not None)
         command = [
@@ -102,7 +104,7 @@ class ClusterProcesses:
         ]
         while True:
             found = subprocess.run(command, capture_output=True, check=False, timeout=120)
-            if b"Try again" not in found.stderr or time.monotonic() > end:
+            if (b"Try again" not in found.stderr and found.returncode != INCOMPLETE) or time.monotonic() > end:
                 break
         assert found.returncode == 0, (found.returncode, found.stdout, found.stderr)
         verified: dict[str, Any] = json.loads(found.stdout)
