@@ -109,7 +109,11 @@ async def _claims_of(leader: Leader, start: int, node: NodeId) -> list[Claim]:
 
 
 async def _accept(leader: Leader, claim: Claim) -> None:
-    if not leader.stands(claim.txn, claim.roll) or leader.late.get(claim.txn):
+    if not leader.stands(claim.txn, claim.roll):
+        # A merged shard has the missed roll calls of both halves, so one of them may cost a lock of the other half.
+        leader.leaders.locks_lost += bool(leader.descriptor.absorbed)
+        return
+    if leader.late.get(claim.txn):
         return
     holder = leader.holder(claim.txn)
     for key, strength, version in claim.locks:
