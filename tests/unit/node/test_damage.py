@@ -41,6 +41,8 @@ async def test_transactions_wait_for_damaged_data_and_go_on(three: Three):
     session = session_of(node)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b int)")
     await run(session, "INSERT INTO t SELECT g, 1 FROM generate_series(1, 100) g")
+    # To a new leader an intent may be a later commit, for which a serializable transaction gets 40001.
+    await until(lambda: not any(one.metrics()["commit_marks"] for one in three.nodes.values()))
     served = node.instance
     spoil(node)
     assert await run(session, "SELECT sum(b) FROM t") == [(100,)]

@@ -12,7 +12,7 @@ from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.types.values import Array, Interval, Jsonb, Record
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of
-from tests.peers import until
+from tests.three_nodes import until
 
 ROWS = 3000
 MEMORY = 100_000
@@ -93,7 +93,7 @@ async def test_results_are_those_of_memory(node, session):
         if query in UNORDERED:
             wanted, found = sorted(wanted, key=repr), sorted(found, key=repr)
         assert found == wanted, query
-        assert spill.used == 0
+        await until(lambda: spill.used == 0)  # a thread has the file until it takes its next job
 
 
 @given_by(on_tables)
@@ -103,7 +103,7 @@ async def test_files_are_gone_after_an_error_and_a_cancellation(node, session):
     before = open_files()
     with pytest.raises(DatabaseError, match="division by zero"):
         await run(session, f"SELECT 1 / (id - {ROWS}) FROM (SELECT id FROM big ORDER BY text, id) t")
-    assert spill.used == 0
+    await until(lambda: spill.used == 0)
     running = asyncio.ensure_future(
         run(session, "SELECT count(*) FROM big a, big b, big c WHERE a.text || b.text < c.text")
     )
@@ -113,7 +113,7 @@ async def test_files_are_gone_after_an_error_and_a_cancellation(node, session):
     with pytest.raises(asyncio.CancelledError):
         await running
     del running  # its error's frames have the file
-    await until(lambda: spill.used == 0)  # a thread may still be writing
+    await until(lambda: spill.used == 0)
     assert open_files() <= before
 
 
@@ -130,7 +130,7 @@ async def test_the_disk_space_has_a_limit(node, session):
         await run(session, "SELECT * FROM big ORDER BY note")
     assert raised.value.sqlstate == "53100"
     node.instance.spill.lacks_space = lambda: False
-    assert node.instance.spill.used == 0
+    await until(lambda: node.instance.spill.used == 0)
 
 
 def test_rows_of_any_value_come_back_from_a_file():

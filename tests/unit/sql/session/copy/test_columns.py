@@ -14,6 +14,7 @@ from shardforge.errors import DatabaseError
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import run as run_on
+from tests.three_nodes import until
 
 CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=100, wait_ms=60_000))
 COLUMNS = {
@@ -216,7 +217,7 @@ async def test_bad_files_are_refused_and_leave_nothing(node, session):
             await copy_in(session, "COPY t (id, small) FROM STDIN (FORMAT arrow)", data)
         assert raised.value.sqlstate == sqlstate
     assert await run(session, "SELECT count(*) FROM t") == [(2,)]
-    assert node.instance.spill.used == 0
+    await until(lambda: node.instance.spill.used == 0)
 
 
 @given_by(on_node)
