@@ -12,7 +12,9 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
 from itertools import count
-from typing import Any
+from typing import Any, TypeVarTuple
+
+Ts = TypeVarTuple("Ts")
 
 
 class SimTask(asyncio.Task[Any]):
@@ -65,7 +67,7 @@ class SimLoop(asyncio.BaseEventLoop):
         """The virtual time."""
         return self._now
 
-    def call_soon(self, callback: Any, *arguments: Any, context: Context | None = None) -> Any:
+    def call_soon(self, callback: Callable[[*Ts], object], *arguments: *Ts, context: Context | None = None) -> Any:
         """Call it in the next iteration."""
         handle = _Handle(callback, arguments, context)
         self._due.append(handle)
@@ -73,11 +75,15 @@ class SimLoop(asyncio.BaseEventLoop):
 
     call_soon_threadsafe = call_soon  # there is only one thread
 
-    def call_later(self, delay: float, callback: Any, *arguments: Any, context: Context | None = None) -> Any:
+    def call_later(
+        self, delay: float, callback: Callable[[*Ts], object], *arguments: *Ts, context: Context | None = None
+    ) -> Any:
         """Call it after so many virtual seconds."""
         return self.call_at(self._now + delay, callback, *arguments, context=context)
 
-    def call_at(self, when: float, callback: Any, *arguments: Any, context: Context | None = None) -> Any:
+    def call_at(
+        self, when: float, callback: Callable[[*Ts], object], *arguments: *Ts, context: Context | None = None
+    ) -> Any:
         """Call it at a virtual time."""
         handle = _Handle(callback, arguments, context)
         heappush(self._timers, (when, next(self._numbers), handle))
