@@ -96,16 +96,26 @@ def test_rows_answer_while_the_table_is_being_copied(monkeypatch):
 
 
 def test_a_large_table_is_copied_unasked_and_rests_when_much_changes(monkeypatch, inserted):
+    between_folds, fold = asyncio.Lock(), keeper.Keeper._fold
+
+    async def in_turn(*arguments, busy):
+        async with between_folds:
+            await fold(*arguments, busy=busy)
+
     async def test(node, session):
         copy = node.instance.columnar.copy
         await doing(*LOAD, "CREATE TABLE small AS SELECT 1 id")(node, session)
         await until(lambda: copy.following)
-        await run(session, "UPDATE sale SET amount = 0 WHERE id <= 1500")
+        async with between_folds:  # a fold that has not heard of the changes yet would take them in
+            tables = [one.table for one in copy.following.values()]
+            await run(session, "UPDATE sale SET amount = 0 WHERE id <= 1500")
+            await until(lambda: all(copy.backlog(table) not in range(keeper.UNASKED_CHANGES + 1) for table in tables))
         await until(lambda: not copy.following)
         assert inserted == [ROWS]
         await columns_agree(node, session)
         assert inserted == [ROWS, 1500]
 
+    monkeypatch.setattr(keeper.Keeper, "_fold", in_turn)
     monkeypatch.setattr(keeper, "AHEAD_ROWS", 1000)
     monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.05)
     on_node(test)
