@@ -132,11 +132,12 @@ async def test_a_state_is_kept_only_at_an_entry_to_come_and_taken_once(three: Th
     here, past = serving.id, Watch(ShardId(1), replica.applied)
     with pytest.raises(DatabaseError, match="applied already"):
         await ask(three, here, WATCH, past)
-    first, second = Watch(ShardId(1), past.index + 1), Watch(ShardId(1), past.index + 2)
+    first, second = Watch(ShardId(1), past.index + 20), Watch(ShardId(1), past.index + 21)  # beyond background work
     await ask(three, here, WATCH, first)
     await ask(three, here, WATCH, second)
-    await replica.drain()
-    await replica.drain()
+    async with asyncio.timeout(10):
+        while replica.applied < second.index:
+            await asyncio.gather(*(replica_of(three, node, 1).drain() for node in three.nodes))  # any of them may lead
     with pytest.raises(DatabaseError, match="not kept"):
         await ask(three, here, TAKE, first)
     assert await ask(three, here, TAKE, second)
