@@ -23,8 +23,8 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: run cluster setup compiled wheel test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak plan-soak sim sim-soak fuzz proto lock clean
 
-run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data
-	$(RUNS)/bin/shardforge start
+run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
+	SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} $(RUNS)/bin/shardforge start
 
 cluster: $(RUNS)/.ready  ## three nodes on this machine with sample data, until Ctrl-C
 	$(RUNS)/bin/shardforge demo

@@ -18,8 +18,8 @@ import msgspec
 import psycopg
 
 from bench.servers import Running, start_shardforge
-from shardforge.cli.asking import ask_node
 from shardforge.cli.cluster import ask_status
+from shardforge.cli.remote import Remote
 from shardforge.errors import DatabaseError
 
 CLIENTS_OF_A_PROCESS = 32
@@ -111,7 +111,7 @@ class Cluster:
     def _ask(self, method: str, argument: object) -> None:
         for _ in range(LOOKS_MAX):
             try:
-                ask_node(f"127.0.0.1:{self.machines[0].port}", method, msgspec.msgpack.encode(argument), SECONDS_MAX)
+                Remote(f"127.0.0.1:{self.machines[0].port}").ask(method, msgspec.msgpack.encode(argument), SECONDS_MAX)
                 return
             except DatabaseError as error:  # a shard that is busy refuses
                 refusal = error

@@ -5,9 +5,12 @@ Units are in the names; histograms are of seconds, cumulative on export as Prome
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
+
+from shardforge.statement_figures import StatementTable
 
 COMPILED: Final = not __file__.endswith(".py")
 """Whether the hot modules, this one among them, run as C extensions (`hatch_build.py`)."""
@@ -30,6 +33,9 @@ LATENCY_BOUNDS: Final[tuple[float, ...]] = (
     5.0,
     10.0,
 )
+
+SAMPLE_SECONDS: Final = 5
+SAMPLES_MAX: Final = 3600 // SAMPLE_SECONDS + 1
 
 
 class Labelled(NamedTuple):
@@ -64,6 +70,17 @@ class Histogram:
         return sum(self.counts)
 
 
+class Sample(NamedTuple):
+    """The counters of a process at one moment. Moments are numbered in steps of `SAMPLE_SECONDS` since 1970."""
+
+    moment: int
+    connections: int
+    commits: int
+    errors: int
+    latencies: list[int]
+    """The statements so far, by the buckets of a `Histogram`."""
+
+
 @dataclass(slots=True)
 class Telemetry:
     """One node's figures."""
@@ -71,12 +88,16 @@ class Telemetry:
     connections: int = 0
     connections_total: int = 0
     connections_refused_total: int = 0
+    logins_failed_total: int = 0
     bytes_received_total: int = 0
     bytes_sent_total: int = 0
     statement_errors: dict[tuple[str, str], int] = field(default_factory=dict)
     """By statement kind and SQLSTATE."""
     statement_seconds: dict[str, Histogram] = field(default_factory=dict)
     """By statement kind, successful ones."""
+    statements: StatementTable = field(default_factory=StatementTable)
+    samples: deque[Sample] = field(default_factory=deque)
+    """The readings of the last hour."""
     plan_cache_hits_total: int = 0
     plan_cache_misses_total: int = 0
     columnar_queries_total: int = 0
@@ -98,6 +119,15 @@ class Telemetry:
         self.connections += change
         if self.on_connections is not None:
             self.on_connections(self.connections)
+
+    def sample(self, moment: int) -> None:
+        """Keep a reading of the counters."""
+        histograms = list(self.statement_seconds.values())
+        latencies = [sum([one.counts[place] for one in histograms]) for place in range(len(LATENCY_BOUNDS) + 1)]
+        errors = sum(self.statement_errors.values())
+        self.samples.append(Sample(moment, self.connections, self.transactions_committed_total, errors, latencies))
+        if len(self.samples) > SAMPLES_MAX:
+            self.samples.popleft()
 
     def columnar_refused(self, reason: str) -> None:
         """Rows answer a large query."""

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import msgspec
 
-from shardforge.cli.asking import ask_node
 from shardforge.cli.cluster import ask_status
+from shardforge.cli.remote import Remote
 from shardforge.errors import DatabaseError
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import SECONDS_MAX, until
@@ -50,8 +50,8 @@ def give(machine: ServerProcess, shard: int, target: int) -> None:
             voters = [node for one in status["shards"] if one["id"] == shard for node in one["voters"]]
             here = [node for node in voters if machines[node] == machines.get(target)]
             if here and target not in here:
-                ask_node(
-                    machine.advertised, "shard.move", msgspec.msgpack.encode((shard, here[0], target)), SECONDS_MAX
+                Remote(machine.advertised).ask(
+                    "shard.move", msgspec.msgpack.encode((shard, here[0], target)), SECONDS_MAX
                 )
             return here == [target]
         return False

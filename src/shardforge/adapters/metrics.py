@@ -6,16 +6,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
-from threading import Thread
 from typing import Any
-from wsgiref.simple_server import WSGIServer
 
 from prometheus_client import (
     CollectorRegistry,
     PlatformCollector,
     ProcessCollector,
     generate_latest,
-    start_http_server,
 )
 from prometheus_client.core import (
     CounterMetricFamily,
@@ -23,11 +20,11 @@ from prometheus_client.core import (
     HistogramMetricFamily,
     Metric,
 )
+from prometheus_client.exposition import choose_encoder
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
 from shardforge import __version__
-from shardforge.errors import NetworkError
 from shardforge.telemetry import COMPILED, LATENCY_BOUNDS, Histogram, Labelled, Telemetry
 
 StoreMetrics = Callable[[], Mapping[str, Any]]
@@ -83,6 +80,7 @@ class NodeCollector(Collector):
         for name in (
             "connections_total",
             "connections_refused_total",
+            "logins_failed_total",
             "bytes_received_total",
             "bytes_sent_total",
             "plan_cache_hits_total",
@@ -112,7 +110,9 @@ class NodeCollector(Collector):
 class MachineCollector(Collector):
     """The metrics of all processes of a machine, each with its node as a label. The others are asked at their ports."""
 
-    def __init__(self, own: Collector, node: int, host: str, others: Callable[[], Mapping[int, int]]) -> None:
+    def __init__(
+        self, own: Collector, node: Callable[[], int], host: str, others: Callable[[], Mapping[int, int]]
+    ) -> None:
         self._own = own
         self._node = node
         self._host = _LOOPBACK.get(host, host)
@@ -123,7 +123,7 @@ class MachineCollector(Collector):
         ports = self._others()
         with ThreadPoolExecutor(len(ports) or 1) as pool:
             scraped = pool.map(self._scrape, ports.values())
-            found = {self._node: list(self._own.collect()), **dict(zip(ports, scraped, strict=True))}
+            found = {self._node(): list(self._own.collect()), **dict(zip(ports, scraped, strict=True))}
         up = GaugeMetricFamily("shardforge_process_up", "whether the process has answered", labels=["node"])
         merged: dict[str, Metric] = {up.name: up}
         for node, families in found.items():
@@ -156,27 +156,25 @@ def metrics_text(telemetry: Telemetry, store: StoreMetrics) -> str:
     return generate_latest(_registry(telemetry, store)).decode()
 
 
-def serve_metrics(
-    host: str,
-    port: int,
-    telemetry: Telemetry,
-    store: StoreMetrics,
-    node: int = 0,
-    others: Callable[[], Mapping[int, int]] | None = None,
-) -> tuple[WSGIServer, Thread]:
-    """Serve http://host:port/metrics on a thread. Raises NetworkError when the port is in use.
+class Exposition:
+    """The answers at /metrics."""
 
-    `others` gives the metrics ports of the machine's other processes by their nodes, if this `node` answers for all.
-    """
-    registry = own = _registry(telemetry, store)
-    if others is not None:
-        registry = CollectorRegistry()
-        registry.register(MachineCollector(own, node, host, others))
-    try:
-        return start_http_server(port, addr=host, registry=registry)
-    except OSError as error:
-        raise NetworkError(
-            f"cannot listen on {host}:{port} for metrics: {error.strerror or error}",
-            "08006",
-            hint="Choose another port with --metrics-port, or 0 for none.",
-        ) from error
+    def __init__(
+        self,
+        telemetry: Telemetry,
+        store: StoreMetrics,
+        node: Callable[[], int],
+        host: str,
+        others: Callable[[], Mapping[int, int]] | None,
+    ) -> None:
+        """`others` gives the metrics ports of the machine's other processes, if this `node` answers for all."""
+        self._registry = own = _registry(telemetry, store)
+        if others is not None:
+            self._registry = CollectorRegistry()
+            self._registry.register(MachineCollector(own, node, host, others))
+
+    def render(self, accepted: str, names: Sequence[str]) -> tuple[bytes, str]:
+        """The metrics, all or those of these names, and their content type. Blocks."""
+        encode, content_type = choose_encoder(accepted)
+        registry: Any = self._registry.restricted_registry(names) if names else self._registry
+        return encode(registry), content_type

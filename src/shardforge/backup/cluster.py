@@ -5,13 +5,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Protocol
+import re
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, Protocol
 
 import msgspec
 
 from shardforge.backup.plan import Selection
 from shardforge.ids import Timestamp
+from shardforge.shard.oracle.horizon import Hold
 from shardforge.txn.history import Wanted
 
 HOLD_SECONDS = 900.0
@@ -25,6 +27,27 @@ PAGE_BYTES = 1 << 20
 def full_hold(place: str) -> str:
     """The name under which is kept what has changed since the last full backup at a place."""
     return f"{place}=full"
+
+
+class PlaceState(NamedTuple):
+    """The backups to one place, as far as holds tell of them. Times are microseconds since 1970; 0: there is none."""
+
+    place: str
+    last_us: int
+    full_us: int
+    running: int
+    continuous: bool
+
+
+def backups_in(holds: Mapping[str, Hold]) -> list[PlaceState]:
+    """The places that the cluster keeps something for."""
+    found = []
+    for place in sorted({re.split("[+=]", name)[0] for name in holds}):
+        last, full = holds.get(place), holds.get(full_hold(place))
+        times = [0 if hold is None else hold.timestamp for hold in (last, full)]
+        running = sum(name.startswith(f"{place}+") for name in holds)
+        found.append(PlaceState(place, times[0], times[1], running, last is not None and last.versions))
+    return found
 
 
 class Held(msgspec.Struct, frozen=True):

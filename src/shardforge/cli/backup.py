@@ -13,15 +13,15 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 from rich.table import Table
 
-from shardforge.cli.asking import DEFAULT_HOST, HostOption
 from shardforge.cli.output import fail
+from shardforge.cli.remote import Remote, with_remote, with_tls
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ids import Timestamp
 
@@ -34,9 +34,7 @@ app = typer.Typer(help="Make backups of a running cluster, and look after them."
 
 Destination = Annotated[str, typer.Argument(help="A folder, or s3://BUCKET/FOLDER, gs://..., az://...")]
 KeyFile = Annotated[Path | None, typer.Option("--key-file", help="Encrypt, or decrypt, with this file.")]
-User = Annotated[str, typer.Option("--user", help="A superuser; the password is taken from PGPASSWORD.")]
-Tls = Annotated[bool, typer.Option("--tls", help="Encrypt the connection.")]
-TlsCa = Annotated[Path | None, typer.Option("--tls-ca", help="Trust the authorities in this file; implies --tls.")]
+Tls = Annotated[bool, typer.Option("--tls", help="Use TLS, and trust the authorities of the system.")]
 Full = Annotated[bool, typer.Option("--full", help="Carry everything, not only what changed since the last one.")]
 
 EXIT_DAMAGED = 1
@@ -45,20 +43,10 @@ _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
 T = TypeVar("T")
 
 
-class Connection(NamedTuple):
-    """How to reach the cluster."""
+def _client(remote: Remote) -> AsyncClient:
+    from shardforge.client import AsyncClient  # loads gRPC
 
-    host: str
-    user: str
-    tls: bool
-    tls_ca: Path | None
-
-    def client(self) -> AsyncClient:
-        """A client of it."""
-        from shardforge.client import connect_async  # loads gRPC
-
-        password = os.environ.get("PGPASSWORD")
-        return connect_async(self.host, user=self.user, password=password, tls=self.tls_ca or self.tls)
+    return AsyncClient(remote.target())
 
 
 def seconds_in(text: str) -> int:
@@ -133,27 +121,26 @@ def _line(backup: Backup) -> str:
 
 
 @app.command()
+@with_remote
 def create(
+    remote: Remote,
     destination: Destination,
     full: Full = False,
     key_file: KeyFile = None,
-    host: HostOption = DEFAULT_HOST,
-    user: User = "shardforge",
     tls: Tls = False,
-    tls_ca: TlsCa = None,
 ) -> None:
     """Back up the whole cluster as of one moment, while it is used.
 
     The next backup to the same place carries what has changed. An interrupted one goes on when this is run again.
     """
-    connection = Connection(host, user, tls, tls_ca)
+    remote = with_tls(remote, tls)
 
     async def work() -> Backup:
         from shardforge.backup.creation import create as make
         from shardforge.client.backups import RemoteCluster
 
         archive = await _archive(destination, key_file, create=True)
-        async with connection.client() as client:
+        async with _client(remote) as client:
             cluster = RemoteCluster(client.call)
             return await _with_progress("backup", lambda progress: make(cluster, archive, full=full, progress=progress))
 
@@ -161,22 +148,21 @@ def create(
 
 
 @app.command("run")
+@with_remote
 def run_(
+    remote: Remote,
     destination: Destination,
     every: Annotated[str, typer.Option("--every", help="How often, as 30s, 10m or 1h.")] = "10m",
     keep: Annotated[str, typer.Option("--keep", help="Remove what is older, as 30d; by default nothing.")] = "",
     key_file: KeyFile = None,
-    host: HostOption = DEFAULT_HOST,
-    user: User = "shardforge",
     tls: Tls = False,
-    tls_ca: TlsCa = None,
 ) -> None:
     """Back up every so often, with all changes in between, until Ctrl-C: any second can be restored."""
     seconds, kept = seconds_in(every), seconds_in(keep) if keep else 0
-    _run(_repeat(destination, key_file, Connection(host, user, tls, tls_ca), seconds, kept))
+    _run(_repeat(destination, key_file, with_tls(remote, tls), seconds, kept))
 
 
-async def _repeat(destination: str, key_file: Path | None, connection: Connection, every: int, keep: int) -> None:
+async def _repeat(destination: str, key_file: Path | None, remote: Remote, every: int, keep: int) -> None:
     from shardforge.client.backups import RemoteCluster
 
     archive = await _archive(destination, key_file, create=True)
@@ -184,7 +170,7 @@ async def _repeat(destination: str, key_file: Path | None, connection: Connectio
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop.set)
-    async with connection.client() as client:
+    async with _client(remote) as client:
         cluster = RemoteCluster(client.call)
         while not stop.is_set():
             began = loop.time()
@@ -309,17 +295,16 @@ def prune(
 # ---- restoring -----------------------------------------------------------------------------------
 
 
+@with_remote
 def restore(
+    remote: Remote,
     destination: Destination,
     to: Annotated[str, typer.Option("--to", help="The moment, as '2026-12-18 14:03:07'; by default the last.")] = "",
     database: Annotated[str, typer.Option("--database", help="Only this database.")] = "",
     table: Annotated[str, typer.Option("--table", help="Only this table of the database, as [SCHEMA.]NAME.")] = "",
     name: Annotated[str, typer.Option("--as", help="What the database, or the table, is to be called.")] = "",
     key_file: KeyFile = None,
-    host: HostOption = DEFAULT_HOST,
-    user: User = "shardforge",
     tls: Tls = False,
-    tls_ca: TlsCa = None,
 ) -> None:
     """Restore a cluster into an empty one, or a database or table beside the living ones.
 
@@ -330,7 +315,7 @@ def restore(
     if name and not database:
         raise typer.BadParameter("--as needs --database")
     at = moment_in(to) if to else None
-    connection = Connection(host, user, tls, tls_ca)
+    remote = with_tls(remote, tls)
 
     async def work() -> None:
         from shardforge.backup.plan import Selection
@@ -340,7 +325,7 @@ def restore(
 
         archive = await _archive(destination, key_file)
         moment, within_us = (None, 0) if at is None else moment_of(at)
-        async with connection.client() as client:
+        async with _client(remote) as client:
             cluster = RemoteCluster(client.call)
             wanted = Selection(database, table, name)
             found = await _with_progress(

@@ -2,133 +2,124 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
+import select
+import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
 import typer
-from rich.console import Console
+from rich.console import Console, Group
 from rich.live import Live
 from rich.progress import Progress, TaskID, track
 from rich.table import Table
 
 from shardforge.cli import cluster_tables as tables
-from shardforge.cli.asking import ASK_SECONDS, DEFAULT_HOST, HostOption, ask_node, use_certificates
 from shardforge.cli.output import fail
+from shardforge.cli.remote import Remote, config_before_command, with_remote, with_tls
 from shardforge.errors import DatabaseError, StorageError
 
 app = typer.Typer(
     help="Look at a cluster, and take nodes out of it.",
     no_args_is_help=True,
-    callback=use_certificates,
+    callback=config_before_command,
 )
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the status document.")]
 WatchOption = Annotated[bool, typer.Option("--watch", help="Show it again every second.")]
+NodeOption = Annotated[int, typer.Option(help="The node's id.")]
+YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask, though shards will have too few copies.")]
 
 WATCH_SECONDS = 1.0
 POLL_SECONDS = 0.2
 VERIFY_SECONDS = 330.0
 
-EXIT_DIFFERENT = 1
+EXIT_DIFFERENT = EXIT_DECLINED = 1
 EXIT_INCOMPLETE = 3
+EXIT_BY_HEALTH = {"healthy": 0, "degraded": 1, "unavailable": 3}
 
 
-def _ask_document(host: str, method: str) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(ask_node(host, method))
+def ask_status(remote: Remote | str) -> dict[str, Any]:
+    """The status document of a node's cluster. Raises DatabaseError."""
+    found: dict[str, Any] = json.loads((Remote(remote) if isinstance(remote, str) else remote).ask("status"))
     return found
 
 
-def ask_status(host: str) -> dict[str, Any]:
-    """The status document of the cluster that the node at `host` belongs to. Raises DatabaseError."""
-    return _ask_document(host, "status")
-
-
 def _show(
-    host: str,
-    *,
-    as_json: bool,
-    watch: bool,
-    show: Callable[[dict[str, Any]], list[Table]],
-    ask: Callable[[str], dict[str, Any]] = ask_status,
-) -> None:
-    console = Console()
-    try:
-        status = ask(host)
-        if as_json:
-            typer.echo(json.dumps(status, indent=2))
-            return
-        if not watch:
-            for table in show(status):
-                console.print(table)
-            return
-        with Live(console=console, refresh_per_second=4) as live:
+    ask: Callable[[], dict[str, Any]], show: Callable[[dict[str, Any]], list[Table]], *, as_json: bool, watch: bool
+) -> dict[str, Any]:
+    """Show a document, and return the last one."""
+    console, found = Console(markup=False), ask()
+    if as_json:
+        typer.echo(json.dumps(found, indent=2))
+    elif not watch:
+        console.print(*show(found))
+    else:
+        with suppress(KeyboardInterrupt), Live(console=console, refresh_per_second=4) as live:
             while True:
-                grid = Table.grid()
-                for table in show(ask(host)):
-                    grid.add_row(table)
-                live.update(grid)
-                asyncio.run(asyncio.sleep(WATCH_SECONDS))
-    except DatabaseError as error:
-        fail(error)
-    except KeyboardInterrupt:
-        return
+                live.update(Group(*show(found)))
+                time.sleep(WATCH_SECONDS)
+                found = ask()
+    return found
 
 
 @app.command()
+@with_remote
 def status(
-    host: HostOption = DEFAULT_HOST,
+    remote: Remote,
     json_: JsonOption = False,
     watch: WatchOption = False,
     locks: Annotated[bool, typer.Option("--locks", help="Who holds and awaits which lock, waiters first.")] = False,
+    check: Annotated[
+        bool, typer.Option("--check", help="Exit with 0 if it is healthy, 1 if degraded, 3 if unavailable.")
+    ] = False,
 ) -> None:
-    """The cluster as a whole: health, nodes, shards. With --locks: run it on the machine of a node."""
+    """The cluster as a whole: health, nodes, shards."""
     if locks:
-        ask = partial(_ask_document, method="locks")
-        _show(host, as_json=json_, watch=watch, show=tables.locks, ask=ask)
-        return
-    _show(
-        host,
-        as_json=json_,
-        watch=watch,
-        show=lambda found: [tables.summary(found), *tables.problems(found), tables.nodes(found), tables.shards(found)],
+        _show(lambda: json.loads(remote.ask("locks")), tables.locks, as_json=json_, watch=watch)
+    found = (
+        ask_status(remote) if locks else _show(partial(ask_status, remote), tables.whole, as_json=json_, watch=watch)
     )
+    if check:
+        raise typer.Exit(EXIT_BY_HEALTH[found["health"]])
 
 
 @app.command()
-def nodes(host: HostOption = DEFAULT_HOST, json_: JsonOption = False, watch: WatchOption = False) -> None:
+@with_remote
+def nodes(remote: Remote, json_: JsonOption = False, watch: WatchOption = False) -> None:
     """The nodes: where they are, whether they are alive, what they hold."""
-    _show(host, as_json=json_, watch=watch, show=lambda found: [tables.nodes(found)])
+    _show(partial(ask_status, remote), lambda found: [tables.nodes(found)], as_json=json_, watch=watch)
 
 
 @app.command()
-def shards(host: HostOption = DEFAULT_HOST, json_: JsonOption = False, watch: WatchOption = False) -> None:
+@with_remote
+def shards(remote: Remote, json_: JsonOption = False, watch: WatchOption = False) -> None:
     """The shards: leaders, voters, learners, lag."""
-    _show(host, as_json=json_, watch=watch, show=lambda found: [tables.shards(found)])
+    _show(partial(ask_status, remote), lambda found: [tables.shards(found)], as_json=json_, watch=watch)
 
 
 @app.command()
-def events(host: HostOption = DEFAULT_HOST, json_: JsonOption = False, watch: WatchOption = False) -> None:
+@with_remote
+def events(remote: Remote, json_: JsonOption = False, watch: WatchOption = False) -> None:
     """What happened since the present controller began."""
-    _show(host, as_json=json_, watch=watch, show=lambda found: [tables.events(found)])
+    _show(partial(ask_status, remote), lambda found: [tables.events(found)], as_json=json_, watch=watch)
 
 
 @app.command()
-def verify(host: HostOption = DEFAULT_HOST, json_: JsonOption = False) -> None:
-    """Compare all replicas byte for byte, under any load. Run this on the machine of a node.
+@with_remote
+def verify(remote: Remote, json_: JsonOption = False) -> None:
+    """Compare all replicas byte for byte, under any load.
 
     Exit code 1 when replicas differ, 3 when some could not be compared.
     """
-    try:
-        found = list(_verify(host, quiet=json_))
-    except DatabaseError as error:
-        fail(error)
+    found = list(_verify(remote, quiet=json_))
     equal = all(shard["equal"] for shard in found)
     complete = all(shard["complete"] for shard in found)
     if json_:
@@ -143,42 +134,33 @@ def verify(host: HostOption = DEFAULT_HOST, json_: JsonOption = False) -> None:
         raise typer.Exit(EXIT_INCOMPLETE)
 
 
-def _verify(host: str, *, quiet: bool) -> Iterator[dict[str, Any]]:
+def _verify(remote: Remote, *, quiet: bool) -> Iterator[dict[str, Any]]:
     """How each shard's replicas compare, with a bar meanwhile."""
-    shards = [shard["id"] for shard in ask_status(host)["shards"]]
+    shards = [shard["id"] for shard in ask_status(remote)["shards"]]
     console = Console(stderr=True)
     for shard in track(shards, "shards compared", console=console, disable=quiet or not console.is_terminal):
-        answer = ask_node(host, "verify", msgspec.msgpack.encode(shard), VERIFY_SECONDS)
+        answer = remote.ask("verify", msgspec.msgpack.encode(shard), VERIFY_SECONDS)
         yield msgspec.msgpack.decode(answer)
 
 
 @app.command()
+@with_remote
 def leave(
-    node: Annotated[int, typer.Option(help="The node's id.")],
-    host: HostOption = DEFAULT_HOST,
-    user: Annotated[
-        str, typer.Option(envvar="PGUSER", help="A superuser; PGPASSWORD has the password.")
-    ] = "shardforge",
-    tls: Annotated[Path | None, typer.Option(help="The authorities to trust, a file; use TLS.")] = None,
+    remote: Remote,
+    node: NodeOption,
+    yes: YesOption = False,
+    tls: Annotated[Path | None, typer.Option(hidden=True)] = None,
 ) -> None:
-    """Move a node's replicas away, and then have it leave. Asked of any node, over gRPC.
-
-    The first process of a machine takes the others along.
-    """
-    from shardforge.client import connect  # other commands need no gRPC
-
-    def ask() -> None:
-        password = os.environ.get("PGPASSWORD")
-        with connect(host, user=user, password=password, tls=tls or False) as client:
-            client.leave(node, timeout=ASK_SECONDS)
-
-    _take_out(ask, node, host)
+    """Move a node's replicas away, and then have it leave. The first process of a machine takes the others along."""
+    remote = replace(with_tls(remote, tls), user=remote.user or os.environ.get("PGUSER", ""))
+    _take_out(remote, "leave", node, yes=yes)
 
 
 @app.command()
-def decommission(node: Annotated[int, typer.Option(help="The node's id.")], host: HostOption = DEFAULT_HOST) -> None:
-    """Do without a node that will not come back. Run this on the machine of any other node."""
-    _take_out(lambda: ask_node(host, "decommission", msgspec.msgpack.encode(node)), node, host)
+@with_remote
+def decommission(remote: Remote, node: NodeOption, yes: YesOption = False) -> None:
+    """Do without a node that will not come back."""
+    _take_out(remote, "decommission", node, yes=yes)
 
 
 @app.command()
@@ -198,23 +180,46 @@ def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any m
     typer.echo(secret)
 
 
-def _take_out(ask: Callable[[], object], node: int, host: str) -> None:
+def _take_out(remote: Remote, method: str, node: int, *, yes: bool) -> None:
     """Ask for it, and show how far it is until the node is gone."""
-    try:
-        ask()
-        with Progress() as progress:
-            task: TaskID | None = None
-            while True:
-                found = ask_status(host)
-                shards = found["shards"]
-                going = {one["id"] for one in found["nodes"] if node in (one["id"], one.get("machine"))}
-                held = sum(not going.isdisjoint((*s["voters"], *s["voters_outgoing"], *s["learners"])) for s in shards)
-                if task is None:
-                    task = progress.add_task(f"node {node}: replicas moved away", total=len(shards))
-                progress.update(task, completed=len(shards) - held)
-                if all(member["id"] != node for member in found["nodes"]):
-                    break
-                time.sleep(POLL_SECONDS)
-    except DatabaseError as error:
-        fail(error)
+    if not yes and (loss := copies_lost(ask_status(remote), node)):
+        _confirm(loss)
+    remote.ask(method, msgspec.msgpack.encode(node))
+    with Progress() as progress:
+        task: TaskID | None = None
+        while True:
+            found = ask_status(remote)
+            shards = found["shards"]
+            going = {one["id"] for one in found["nodes"] if node in (one["id"], one.get("machine"))}
+            held = sum(not going.isdisjoint((*s["voters"], *s["voters_outgoing"], *s["learners"])) for s in shards)
+            if task is None:
+                task = progress.add_task(f"node {node}: replicas moved away", total=len(shards))
+            progress.update(task, completed=len(shards) - held)
+            if all(member["id"] != node for member in found["nodes"]):
+                break
+            time.sleep(POLL_SECONDS)
     typer.echo(f"node {node} has left the cluster; its process stops by itself")
+
+
+def copies_lost(found: dict[str, Any], node: int) -> str:
+    """A warning if shards would have fewer voters than they should without a node; else ""."""
+    machines = {one["machine"] for one in found["nodes"] if one["state"] == "active" and not one["observer"]}
+    left, wanted = len(machines - {node}), found["copies_wanted"]
+    if node not in machines or not 0 < left < wanted:
+        return ""
+    voters = left - (left % 2 == 0)
+    risk = "A commit would be acknowledged when one disk has it. " if voters == 1 else ""
+    return f"Without node {node}, each shard has {voters} of {wanted} voters. {risk}Better add a node first."
+
+
+def _confirm(warning: str) -> None:
+    """Go on only after a yes. A program that gives no answer is only warned: it may be older than the question."""
+    typer.echo(warning, err=True)
+    if sys.stdin.isatty():
+        agreed = typer.confirm("Go on?", err=True)
+    else:
+        answer = sys.stdin.readline() if select.select([sys.stdin], [], [], POLL_SECONDS)[0] else ""
+        agreed = not answer or answer.strip().lower() in ("y", "yes")
+    if not agreed:
+        typer.echo("Nothing was changed.", err=True)
+        raise typer.Exit(EXIT_DECLINED)

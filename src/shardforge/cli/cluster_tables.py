@@ -9,10 +9,16 @@ from rich import box
 from rich.table import Column, Table
 
 
+def whole(found: dict[str, Any]) -> list[Table]:
+    """The cluster's health, its nodes and its shards."""
+    return [summary(found), *problems(found), nodes(found), shards(found)]
+
+
 def summary(found: dict[str, Any]) -> Table:
     """The cluster in a few lines."""
     table = Table.grid(padding=(0, 2))
     serving = found["serving_node"]
+    table.add_row("health", found["summary"])
     table.add_row("cluster", f"{found['cluster']} ({found['cluster_id']})")
     table.add_row("controller", "nobody: read only" if serving is None else f"node {serving}")
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
@@ -28,13 +34,13 @@ def summary(found: dict[str, Any]) -> Table:
 
 def nodes(found: dict[str, Any]) -> Table:
     """A line a node. A machine's further processes stand below its first one."""
-    table = _wide("node", "address", "state", "votes", "alive", "ctrl", "holds", "leads", "silent")
+    table = _wide("node", "address", "state", "role", "alive", "ctrl", "holds", "leads", "silent")
     for machine, node in sorted(((node.get("machine", node["id"]), node) for node in found["nodes"]), key=_order):
         table.add_row(
             str(node["id"]) if machine == node["id"] else f"└ {node['id']}",
             node["address"],
             node["state"],
-            "never" if node.get("observer") else "may",
+            "observer" if node.get("observer") else "voter",
             _yes(node["alive"]),
             _yes(node["serving"]),
             str(node["replicas"]),

@@ -41,27 +41,28 @@ class LocalNode:
     def __init__(self, folder: Path, joins: list[str]) -> None:
         self.folder = folder
         command = [sys.executable, "-m", "shardforge", "start", "--data-dir", str(folder), "--bind", "127.0.0.1:0"]
+        command += ["--metrics-port", "auto"]
         for address in joins:
             command += ["--join", address]
         folder.parent.mkdir(parents=True, exist_ok=True)
         self.errors = folder.parent / f"{folder.name}.log"
         with self.errors.open("ab") as errors:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, start_new_session=True)
-        self.port = self._ready()
+        self.port, self.console = self._ready()
 
-    def _ready(self) -> int:
-        """The port, once the node says that it is ready. Raises NetworkError."""
+    def _ready(self) -> tuple[int, str]:
+        """The port and the console's address, once the node says that it is ready. Raises NetworkError."""
         assert self.process.stdout is not None, "asked for"
         said = b""
         deadline = time.monotonic() + READY_SECONDS
-        while b"psql -h" not in said or not said.endswith(b"\n"):
+        while b"console is at" not in said or not said.endswith(b"\n"):
             ready, _, _ = select.select([self.process.stdout], [], [], deadline - time.monotonic())
             piece = os.read(self.process.stdout.fileno(), 4096) if ready else b""
             if not piece:
                 self.stop()
                 raise NetworkError(f"a node did not start; see {self.errors}", "08006")
             said += piece
-        return int(said.split(b" -p ")[1].split()[0])
+        return int(said.split(b" -p ")[1].split()[0]), said.split(b"console is at ")[1].split()[0].decode()
 
     @property
     def address(self) -> str:
@@ -106,7 +107,8 @@ def demo(
         for node in running:
             typer.echo(f"    psql -h 127.0.0.1 -p {node.port} -U shardforge shardforge")
         typer.echo(f"\nor to all of them:\n\n    host={hosts} port={ports} user=shardforge dbname=shardforge")
-        typer.echo(f"\nLook at it with: shardforge cluster status --host {running[-1].address}")
+        typer.echo(f"\nThe console is at {running[0].console}")
+        typer.echo(f"Or look at it with: shardforge cluster status --host {running[-1].address}")
         typer.echo("Ctrl-C stops it.")
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:

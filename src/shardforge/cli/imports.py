@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from shardforge.cli.output import fail
+from shardforge.cli.remote import Remote, with_remote
 from shardforge.errors import DatabaseError
 
 if TYPE_CHECKING:
@@ -34,7 +35,9 @@ def _advance(bar: Progress, task: TaskID, done: int) -> None:
     bar.update(task, completed=done)
 
 
+@with_remote
 def import_files(
+    remote: Remote,
     files: Annotated[list[Path], typer.Argument(help="CSV, xlsx, JSON Lines, Parquet or Arrow files.")],
     table: Annotated[str, typer.Option(help="The table; without it, each file makes one with its own name.")] = "",
     to: Annotated[str, typer.Option("--to", help="A PostgreSQL connection string.")] = "",
@@ -58,7 +61,6 @@ def import_files(
     import psycopg  # other commands need neither the driver nor the bar
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
-    from shardforge.cli.shell import DEFAULT_DSN
     from shardforge.importer.choices import Choices
     from shardforge.importer.columns import column_name
     from shardforge.importer.loading import load, roundings, targets_of
@@ -77,7 +79,7 @@ def import_files(
         texts=text or (),
     )
     try:
-        with psycopg.connect(to or DEFAULT_DSN, autocommit=True, client_encoding="UTF8") as connection:
+        with psycopg.connect(remote.dsn(to), autocommit=True, client_encoding="UTF8") as connection:
             for file in files:
                 name = table or column_name(file.stem)
                 targets = targets_of(connection, name) if append else {}

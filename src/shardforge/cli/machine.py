@@ -27,13 +27,14 @@ from math import inf
 from pathlib import Path
 
 from shardforge.adapters.logs import console
-from shardforge.cli.process import DRAIN, EXIT_LEFT, EXITED, LINK, MESSAGE, READY, run_process
+from shardforge.cli.process import DRAIN, EXIT_LEFT, EXITED, LINGER, LINK, MESSAGE, READY, Launch, run_process
 from shardforge.cluster.processes import Restarts, advertised, divided, settings_of
 from shardforge.config import Config, join_address, split_address
-from shardforge.errors import NetworkError
+from shardforge.config.live import reloaded
+from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node.node import DRAIN_SECONDS
-from shardforge.server.listener import cannot_listen, open_sockets
+from shardforge.server.listener import listening_at
 from shardforge.server.siblings import Siblings
 from shardforge.storage.damage import DamageError
 from shardforge.storage.layout import DataDirectory
@@ -50,12 +51,14 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM)
 log = logging.getLogger("shardforge.machine")
 
 
-def serve_together(config: Config, seeds: Sequence[str]) -> int:
+def serve_together(
+    config: Config, source: Callable[[], Config], sockets: Sequence[socket.socket], listening_since: float | None
+) -> int:
     """Run a machine's processes until SIGINT, SIGTERM or its leave; the exit code. Raises DatabaseError."""
     log.addHandler(console())
     log.propagate = False
     log.setLevel(config.monitoring.log_level.upper())
-    machine = Machine(config, seeds)
+    machine = Machine(config, Launch(source, listening_since), sockets)
     gc.collect()
     gc.freeze()  # what no collection touches stays shared with the forks
     return machine.run()
@@ -75,13 +78,14 @@ class Process:
         """While it runs."""
         self.node = NodeId(0)
         """Its node, while it serves."""
+        self.lingers_until = 0.0
         self.starts_at = inf
         """When to start it."""
         self._restarts = Restarts()
         self._began = 0.0
         self._id = 0
 
-    def start(self, seeds: Sequence[str], machine: NodeId | None, others: Sequence[Process]) -> None:
+    def start(self, launch: Launch, seeds: Sequence[str], machine: NodeId | None, others: Sequence[Process]) -> None:
         """Fork it. `machine`: see `run_process`. Raises OSError."""
         self.starts_at, self._began = inf, time.monotonic()
         ours, theirs = socket.socketpair()
@@ -91,6 +95,7 @@ class Process:
             if not self._id:
                 for number in SIGNALS:
                     signal.signal(number, signal.SIG_DFL)
+                signal.signal(signal.SIGHUP, signal.SIG_IGN)
         except OSError:
             ours.close()
             theirs.close()
@@ -111,7 +116,7 @@ class Process:
                     sock.close()  # or it would not be noticed that the parent has ended
             with contextlib.suppress(OSError):  # where there is no such file, its name stays
                 Path("/proc/self/comm").write_text(f"shardforge {self.number}", encoding="ascii")
-            code = run_process(self.config, seeds, self.sockets, machine, self.siblings, theirs)
+            code = run_process(self.config, launch, seeds, self.sockets, machine, self.siblings, theirs)
         except BaseException:  # noqa: BLE001  # the parent's frames are below
             traceback.print_exc()
         finally:
@@ -154,18 +159,18 @@ class Process:
 class Machine:
     """All of them."""
 
-    def __init__(self, config: Config, seeds: Sequence[str]) -> None:
-        """Listen. Raises NetworkError, StorageError."""
+    def __init__(self, config: Config, launch: Launch, sockets: Sequence[socket.socket]) -> None:
+        """The first process listens at `sockets`. Raises NetworkError, StorageError."""
         count = config.cluster.processes_used
         config = divided(config, count)
         path = Path(config.cluster.data_directory)
         folders = further_folders(path)
         numbers = sorted({*range(2, count + 1), *folders})
         shared = Siblings.for_each_of(len(numbers) + 1)
-        host, port = split_address(config.cluster.bind_address)
-        sockets = _listening(host, port)
+        host, _ = split_address(config.cluster.bind_address)
         port = first_port = sockets[0].getsockname()[1]
-        self._seeds = seeds
+        self._launch = launch
+        self._reloads = False
         self._own_addresses = list(dict.fromkeys((advertised(config, port), join_address(host, port))))
         self._first = Process(1, config, sockets, shared[0])
         self._others: list[Process] = []
@@ -191,12 +196,15 @@ class Machine:
             signal.set_wakeup_fd(waking.fileno())
             for number in SIGNALS:
                 signal.signal(number, self._stop)
+            signal.signal(signal.SIGHUP, self._hang_up)
             for process in self._all:
                 process.starts_at = inf if process in self._later else 0.0
             while not self._stopping:
                 self._start_due()
                 if self._listen(min(process.starts_at for process in self._all), woken):
                     woken.recv(1024)
+                if self._reloads:
+                    self._reload()
             self._stop_all()
             signal.set_wakeup_fd(-1)
         return self._exit_code
@@ -204,11 +212,29 @@ class Machine:
     def _stop(self, _number: int, _frame: object) -> None:
         self._stopping = True
 
+    def _hang_up(self, _number: int, _frame: object) -> None:
+        self._reloads = True
+
+    def _reload(self) -> None:
+        """Each process reads its configuration again, and one that is started again later begins with the new one."""
+        self._reloads = False
+        with contextlib.suppress(DatabaseError):  # the processes say what is wrong
+            read = self._launch.source()
+            for process in self._all:
+                process.config = reloaded(process.config, read)
+        for process in self._all:
+            process.send_signal(signal.SIGHUP)
+
     def _stop_all(self) -> None:
         """Let all clients go before any process stops, because a statement may need the shards of all of them.
 
         The first process stops last: it may be the controller, which the others tell that they go.
         """
+        for process in self._all:
+            process.lingers_until = time.monotonic() + STOP_SECONDS
+            process.tell(LINGER)
+        while (until := max(process.lingers_until if process.node else 0 for process in self._all)) > time.monotonic():
+            self._listen(until)
         for process in self._all:
             process.tell(DRAIN)
         self._wait_for(self._all, lambda process: not process.node)
@@ -240,9 +266,9 @@ class Machine:
     def _start_due(self) -> None:
         for process in self._all:
             if process.starts_at <= time.monotonic():
-                seeds, machine = (self._seeds, None) if process is self._first else (self._own_addresses, self._node)
+                seeds, machine = ((), None) if process is self._first else (self._own_addresses, self._node)
                 try:
-                    process.start(seeds, machine, [other for other in self._all if other is not process])
+                    process.start(self._launch, seeds, machine, [other for other in self._all if other is not process])
                 except OSError as error:
                     pause = process.put_off()
                     log.error("process %d cannot be started for %.1f s: %s", process.number, pause, error.strerror)
@@ -258,6 +284,9 @@ class Machine:
             self._has_ended(process, process.ended())
             return
         kind, number = MESSAGE.unpack(said)
+        if kind == LINGER:
+            process.lingers_until = time.monotonic() + number
+            return
         process.node = NodeId(number if kind == READY else 0)
         if self._stopping:
             process.tell(DRAIN)  # it was still starting when the others were told
@@ -307,20 +336,12 @@ def _node_in(path: Path) -> NodeId:
     return NodeId(0 if known is None else known.node_id)
 
 
-def _listening(host: str, port: int) -> list[socket.socket]:
-    """Raises NetworkError."""
-    try:
-        return open_sockets(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE))
-    except OSError as error:
-        raise cannot_listen(host, port, error) from error
-
-
 def _next_listening(host: str, port: int, number: int) -> list[socket.socket]:
     """Listen at the first port from this one on that is free. Raises NetworkError."""
     last = min(port + PORTS_MAX, PORT_MAX)
     for one in range(port, last):
         try:
-            return _listening(host, one)
+            return listening_at(host, one)
         except NetworkError as error:
             log.warning("%s. Process %d tries the next port", error.message, number)
-    return _listening(host, last)
+    return listening_at(host, last)

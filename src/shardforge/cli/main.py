@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
+import signal
 import sys
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -11,14 +14,17 @@ from typing import Annotated, Any
 import typer
 
 from shardforge import __version__
-from shardforge.cli import backup, cluster, shard
+from shardforge.cli import backup, certificates, cluster, shard
 from shardforge.cli.demo import demo
 from shardforge.cli.imports import import_files
 from shardforge.cli.output import fail
 from shardforge.cli.recover import recover
+from shardforge.cli.remote import Remote, with_remote
 from shardforge.cli.salvage import salvage
 from shardforge.cli.simulate import simulate
-from shardforge.config import Config, ConfigError, entries, load
+from shardforge.config import Config, ConfigError, entries, load, split_address
+from shardforge.config.loading import first_password
+from shardforge.config.values import with_port
 from shardforge.errors import DatabaseError
 from shardforge.telemetry import COMPILED
 
@@ -32,6 +38,7 @@ config_app = typer.Typer(help="Check and show the configuration.", no_args_is_he
 app.add_typer(config_app, name="config")
 app.add_typer(cluster.app, name="cluster")
 app.add_typer(shard.app, name="shard")
+app.add_typer(certificates.app, name="cert")
 app.add_typer(backup.app, name="backup")
 
 ConfigOption = Annotated[Path | None, typer.Option("--config", help="A shardforge.toml.")]
@@ -42,7 +49,12 @@ def start(
     config: ConfigOption = None,
     data_dir: Annotated[Path | None, typer.Option(help="Where this node keeps its data.")] = None,
     bind: Annotated[str | None, typer.Option(help="HOST:PORT to listen on.")] = None,
-    join: Annotated[list[str] | None, typer.Option(help="HOST:PORT of a node whose cluster a new node joins.")] = None,
+    advertise: Annotated[str | None, typer.Option(help="HOST:PORT at which other nodes reach this one.")] = None,
+    join: Annotated[
+        list[str] | None, typer.Option(help="Nodes of the cluster, as HOST:PORT,HOST:PORT. All may have the same list.")
+    ] = None,
+    certs: Annotated[Path | None, typer.Option(help="Require TLS, with a folder of `shardforge cert node`.")] = None,
+    password_file: Annotated[Path | None, typer.Option(help="The first password of role shardforge.")] = None,
     cluster_key_file: Annotated[
         Path | None, typer.Option(help="The secret with which a new node joins: see `shardforge cluster key`.")
     ] = None,
@@ -50,7 +62,9 @@ def start(
         bool,
         typer.Option("--observer", help="Join as a node that holds every shard and never votes."),
     ] = False,
-    metrics_port: Annotated[int | None, typer.Option(help="Serve Prometheus metrics; 0 is off.")] = None,
+    metrics_port: Annotated[
+        str | None, typer.Option(help="The port of the console, metrics and probes; 0 is off, auto chooses one.")
+    ] = None,
     processes: Annotated[
         str | None, typer.Option(help="How many processes share the clients and shards; auto: half of the cores.")
     ] = None,
@@ -59,26 +73,42 @@ def start(
     flags: dict[tuple[str, str], Any] = {
         ("cluster", "data_directory"): None if data_dir is None else str(data_dir),
         ("cluster", "bind_address"): bind,
+        ("cluster", "advertise_address"): advertise and with_port(advertise),
+        ("cluster", "join"): join or None,
+        ("security", "certs"): None if certs is None else str(certs),
+        ("security", "password_file"): None if password_file is None else str(password_file),
         ("security", "cluster_key_file"): None if cluster_key_file is None else str(cluster_key_file),
         ("cluster", "observer"): observer or None,
         ("monitoring", "metrics_port"): metrics_port,
         ("cluster", "processes"): processes,
     }
+    source = partial(load, config, os.environ, {name: value for name, value in flags.items() if value is not None})
     try:
-        settings = load(config, os.environ, {name: value for name, value in flags.items() if value is not None})
-        from shardforge.storage.process_folders import further_folders  # other commands need none of the storage
-
-        had_more = settings.storage.engine != "memory" and further_folders(Path(settings.cluster.data_directory))
-        if settings.cluster.processes_used > 1 or had_more:
-            from shardforge.cli.machine import serve_together
-
-            raise typer.Exit(serve_together(settings, join or []))
-        from shardforge.cli.serve import serve  # other commands need none of the server
-        from shardforge.node import Node
-
-        serve(settings, partial(Node, seeds=join or []))
+        settings = source()
+        _serve(settings, source)
     except DatabaseError as error:
         fail(error)
+
+
+def _serve(settings: Config, source: Callable[[], Config]) -> None:
+    from shardforge.adapters.clock import SystemClock  # other commands need none of the server
+    from shardforge.server.listener import listening_at
+
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there is something to read again
+    # Before the slow imports: members that miss a node at this address dial it meanwhile (`membership.arrival`).
+    sockets = listening_at(*split_address(settings.cluster.bind_address))
+    since = None if settings.cluster.bind_address.endswith(":0") else SystemClock().monotonic_ns() / 1e9
+    from shardforge.storage.process_folders import further_folders
+
+    had_more = settings.storage.engine != "memory" and further_folders(Path(settings.cluster.data_directory))
+    if settings.cluster.processes_used > 1 or had_more:
+        from shardforge.cli.machine import serve_together
+
+        raise typer.Exit(serve_together(settings, source, sockets, since))
+    from shardforge.cli.serve import serve
+    from shardforge.node import Node
+
+    serve(settings, partial(Node, sockets=sockets, listening_since=since, source=source))
 
 
 app.command()(demo)
@@ -90,25 +120,33 @@ app.command("sim")(simulate)
 
 
 @app.command()
+@with_remote
 def sql(
+    remote: Remote,
     dsn: Annotated[str | None, typer.Argument(help="A PostgreSQL connection string.")] = None,
     command: Annotated[list[str] | None, typer.Option("--command", "-c", help="Run this and exit.")] = None,
 ) -> None:
     """Open a SQL shell, or run statements with -c."""
     from shardforge.cli.shell import run_shell  # loads the driver and the prompt
 
-    try:
-        raise typer.Exit(run_shell(dsn, command or []))
-    except DatabaseError as error:
-        fail(error)
+    raise typer.Exit(run_shell(remote.dsn(dsn), command or []))
 
 
 @config_app.command("check")
 def config_check(file: Annotated[Path, typer.Argument(help="The file to check.")]) -> None:
-    """Check a configuration file."""
+    """Check a configuration file, and the files that it names."""
+    from shardforge.adapters.clock import SystemClock  # other commands need none of it
+    from shardforge.node.keyring import configured_key
+    from shardforge.server.tls import read_certificates
+
     try:
-        load(file, {}, {})
-    except ConfigError as error:
+        settings = load(file, {}, {})
+        first_password(settings.security)
+        configured_key(settings.security)
+        host = settings.cluster.advertise_address and split_address(settings.cluster.advertise_address)[0]
+        if problem := read_certificates(settings.security).problem(SystemClock().wall_us(), host or None):
+            raise ConfigError(problem)
+    except DatabaseError as error:
         fail(error)
     typer.echo(f"{file}: OK")
 
@@ -132,7 +170,8 @@ def as_toml(settings: Config) -> str:
         if section != last:
             lines += ["", f"[{section}]"]
             last = section
-        lines.append(f"{name} = {_toml_value(value)}  # {doc}")
+        hidden = name == "password" and value
+        lines.append(f"# {name} is set, and not shown." if hidden else f"{name} = {_toml_value(value)}  # {doc}")
     return "\n".join(lines).lstrip("\n")
 
 
@@ -140,7 +179,7 @@ def _toml_value(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
-        return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
+        return json.dumps(value, ensure_ascii=False)
     return repr(value)
 
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 from struct import Struct
-from typing import Any
+from typing import Any, NamedTuple
 
 from shardforge.cli.output import EXIT_UNUSABLE, explain
 from shardforge.cli.serve import serve
@@ -35,6 +35,8 @@ LINK = b"l"
 """From the parent, with a socket that leads to another process."""
 EXITED = b"x"
 """From the parent: the process with that number in the roster has ended."""
+LINGER = b"u"
+"""From the parent: be unready for a while (`Node.linger`). To the parent: for so many seconds at most; 0: no longer."""
 DRAIN = b"d"
 """From the parent: let the clients go, and go on serving shards. To the parent: they have gone."""
 
@@ -46,8 +48,16 @@ RETRY_SECONDS = 0.5
 log = logging.getLogger("shardforge.machine")
 
 
+class Launch(NamedTuple):
+    """The arguments of `Node` that all processes of a machine share."""
+
+    source: Callable[[], Config]
+    listening_since: float | None
+
+
 def run_process(
     config: Config,
+    launch: Launch,
     seeds: Sequence[str],
     sockets: Sequence[socket.socket],
     machine: NodeId | None,
@@ -76,7 +86,8 @@ def run_process(
     try:
         if machine is not None and is_foreign(folder):
             _retire(folder)
-        left = serve(config, partial(Node, seeds=seeds, sockets=sockets, machine=machine, siblings=siblings), ready)
+        make = partial(Node, seeds=seeds, sockets=sockets, machine=machine, siblings=siblings, **launch._asdict())
+        left = serve(config, make, ready)
     except DatabaseError as error:
         explain(error)
         return EXIT_UNUSABLE
@@ -107,6 +118,8 @@ class Child:
         """Act on a message of the parent."""
         if kind == EXITED:
             self._begin(self._report_exit(number))
+        elif kind == LINGER:
+            self._begin(self._linger())
         elif kind == DRAIN:
             self._begin(self._drain())
         for descriptor in descriptors:
@@ -137,6 +150,12 @@ class Child:
             await self._node.services.oracle.report_exit(start)
         except DatabaseError as error:  # the controller finds it out a little later
             log.debug("the end of a process could not be reported: %s", error)
+
+    async def _linger(self) -> None:
+        cluster = self._node.live.now.cluster
+        self._line.sendall(MESSAGE.pack(LINGER, int(cluster.unready_sec + cluster.drain_sec) + 2))
+        await self._node.linger()
+        self._line.sendall(MESSAGE.pack(LINGER, 0))
 
     async def _drain(self) -> None:
         if self._intake is not None:

@@ -15,9 +15,9 @@ from rich.console import Console
 from rich.progress import track
 
 from shardforge.cli.output import fail
+from shardforge.cli.remote import Remote, with_remote
 from shardforge.errors import StorageError
 
-DEFAULT_DSN = "host=127.0.0.1 port=5432 user=shardforge dbname=shardforge"
 MISSING = "missing.txt"
 EXIT_MISSING = 1
 
@@ -29,9 +29,11 @@ WHERE c.relkind = 'r' AND n.nspname NOT IN ('pg_catalog', 'information_schema') 
 Connection = psycopg.Connection[tuple[str, ...]]
 
 
+@with_remote
 def salvage(
+    remote: Remote,
     out: Annotated[Path, typer.Argument(help="A new folder for the files.")],
-    dsn: Annotated[str, typer.Option(help="A PostgreSQL connection string.")] = DEFAULT_DSN,
+    dsn: Annotated[str, typer.Option(help="A PostgreSQL connection string.")] = "",
 ) -> None:
     """Write out all rows that a node with damaged files can still read, and say which ones are missing.
 
@@ -40,7 +42,7 @@ def salvage(
     console = Console(stderr=True)
     try:
         out.mkdir(parents=True)
-        missing = list(_missing(dsn, out, quiet=not console.is_terminal))
+        missing = list(_missing(remote.dsn(dsn), out, quiet=not console.is_terminal))
         (out / MISSING).write_text("".join(f"{line}\n" for line in missing), encoding="utf-8")
     except FileExistsError:
         fail(StorageError(f'"{out}" exists already', "58P02"))

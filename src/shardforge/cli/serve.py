@@ -16,7 +16,8 @@ from shardforge.adapters.alarm import Alarm
 from shardforge.adapters.collector import OldGarbage, keep_young_objects_few, relax_collector
 from shardforge.adapters.files import allow_many_files
 from shardforge.adapters.recursion import allow_deep_statements
-from shardforge.config import Config
+from shardforge.config import Config, join_address
+from shardforge.config.values import is_wildcard
 from shardforge.node import Node
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import SLICE_SECONDS, Scheduler
@@ -48,19 +49,29 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stopping.set)
-    await node.start()
+    loop.add_signal_handler(signal.SIGHUP, lambda: node.live.read_again())
+    stopped = asyncio.create_task(stopping.wait(), name="signals")
+    starting = asyncio.create_task(node.start(), name="start")
+    await asyncio.wait({starting, stopped}, return_when=asyncio.FIRST_COMPLETED)
+    if not starting.done() and node.host is None:  # it waits for its cluster, perhaps for ever
+        starting.cancel()
+        await asyncio.wait({starting})
+        return False
+    await starting
     relax_collector()
     keep_young_objects_few()
     OldGarbage().watch()
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")
-    stopped = asyncio.create_task(stopping.wait(), name="signals")
     assert node.admitting is not None, "started"
     warned = asyncio.create_task(node.admitting.warn_if_open(node.address[0], node.clock), name="warning")
     if node.machine is None:
         host, port = node.address
-        shown = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # compared, not bound
-        typer.echo(f"ShardForge is ready. Connect with:\n\n    psql -h {shown} -p {port} -U shardforge shardforge\n")
+        shown = "127.0.0.1" if is_wildcard(host) else host
+        scheme = "https" if node.config.security.tls_required else "http"
+        console = f"\nThe console is at {scheme}://{join_address(shown, node.http_port)}/\n" if node.http_port else ""
+        connect = f"psql -h {shown} -p {port} -U shardforge shardforge"
+        typer.echo(f"ShardForge is ready. Connect with:\n\n    {connect}\n{console}")
     for _ in load_in_steps():
         await yield_now()
     await asyncio.wait({stopped, dismissed}, return_when=asyncio.FIRST_COMPLETED)

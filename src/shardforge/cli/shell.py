@@ -6,7 +6,9 @@ It speaks to any PostgreSQL server through psycopg; what it shows of the catalog
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Sequence
+from getpass import getpass
 from pathlib import Path
 
 import psycopg
@@ -14,13 +16,13 @@ from prompt_toolkit import PromptSession
 from prompt_toolkit.completion import WordCompleter
 from prompt_toolkit.history import FileHistory
 from prompt_toolkit.lexers import PygmentsLexer
+from psycopg.sql import SQL, Identifier
 from pygments.lexers.sql import PostgresLexer
 from rich.console import Console
 from rich.table import Table
 
 from shardforge.cli.describe import COMMANDS, describe
 
-DEFAULT_DSN = "host=127.0.0.1 port=5432 user=shardforge dbname=shardforge"
 KEYWORDS = (
     "ALTER BEGIN BY COMMIT CREATE DELETE DISTINCT DROP EXPLAIN FROM GROUP HAVING IN INDEX INSERT INTO JOIN LEFT LIMIT "
     "NOT NULL ON OR ORDER PRIMARY REFERENCES RETURNING ROLLBACK SELECT SET SHOW TABLE TRUNCATE UNION UNIQUE UPDATE "
@@ -28,7 +30,8 @@ KEYWORDS = (
 )
 HELP = """\\d [name]  describe a relation, or list them      \\dt \\di \\dv \\ds  tables, indexes, views, sequences
 \\l  databases   \\dn  schemas   \\du  roles           \\timing  show how long statements take
-\\q  leave       \\?  this help   statements end with ;"""
+\\x  show each column on a line of its own          \\password [role]  change a password
+\\q  leave       \\?  this help                     statements end with ; and Ctrl-C cancels one"""
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
@@ -39,10 +42,11 @@ class Shell:
     def __init__(self, connection: Connection, console: Console) -> None:
         self._connection = connection
         self._console = console
-        self._timing = False
+        self._timing = self._expanded = False
 
     def run(self, text: str) -> bool:
         """Run statements or a backslash command and print the outcome; False when it failed."""
+        began = time.perf_counter()
         try:
             if text.startswith("\\"):
                 return self._command(text)
@@ -51,15 +55,27 @@ class Shell:
                 while True:
                     self._print(cursor)
                     if not cursor.nextset():
-                        return True
+                        break
         except psycopg.Error as error:
             self._print_error(error)
             return False
+        except KeyboardInterrupt:  # the driver has cancelled the statement
+            self._console.print("cancelled", style="red")
+            return False
+        if self._timing:
+            self._console.print(f"Time: {(time.perf_counter() - began) * 1000:.3f} ms", highlight=False)
+        return True
 
     def _command(self, text: str) -> bool:
         name, _, argument = text.rstrip(";").partition(" ")
         if name == "\\timing":
-            self._timing = not self._timing
+            self._timing = argument.strip() == "on" if argument else not self._timing
+            self._console.print(f"Timing is {'on' if self._timing else 'off'}.")
+        elif name == "\\x":
+            self._expanded = argument.strip() == "on" if argument else not self._expanded
+            self._console.print(f"Expanded display is {'on' if self._expanded else 'off'}.")
+        elif name == "\\password":
+            return self._change_password(argument.strip() or self._connection.info.user)
         elif name == "\\?":
             self._console.print(HELP, highlight=False, markup=False)
         elif name in COMMANDS:
@@ -70,10 +86,25 @@ class Shell:
             return False
         return True
 
+    def _change_password(self, role: str) -> bool:
+        """The server gets only the password's verifier."""
+        password = getpass(f'Enter new password for user "{role}": ')
+        if password != getpass("Enter it again: "):
+            self._console.print("Passwords didn't match.", style="red")
+            return False
+        secret = self._connection.pgconn.encrypt_password(password.encode(), role.encode(), b"scram-sha-256")
+        self._connection.execute(SQL("ALTER ROLE {} PASSWORD {}").format(Identifier(role), secret.decode()))
+        return True
+
     def _print(self, cursor: psycopg.Cursor[tuple[object, ...]]) -> None:
         if cursor.description is not None:
             rows = [["" if v is None else str(v) for v in row] for row in cursor.fetchall()]
-            self._table([column.name for column in cursor.description], rows, "")
+            names = [column.name for column in cursor.description]
+            if self._expanded:
+                for number, row in enumerate(rows, 1):
+                    self._table([f"record {number}", ""], list(zip(names, row, strict=True)), "")
+            else:
+                self._table(names, rows, "")
             self._console.print(f"({len(rows)} row{'' if len(rows) == 1 else 's'})", highlight=False)
         elif cursor.statusmessage:
             self._console.print(cursor.statusmessage, highlight=False, markup=False)
@@ -108,11 +139,11 @@ class Shell:
             return [str(row[0]) for row in cursor]
 
 
-def run_shell(dsn: str | None, commands: Sequence[str]) -> int:
+def run_shell(dsn: str, commands: Sequence[str]) -> int:
     """Run `commands`, or prompt (or read standard input) until its end. Returns the exit code."""
-    console = Console(soft_wrap=True)
+    console = Console(soft_wrap=True, markup=False)
     try:
-        connection = psycopg.connect(dsn or DEFAULT_DSN, autocommit=True)
+        connection = _connect(dsn)
     except psycopg.Error as error:
         print(f"shardforge: cannot connect: {error}", file=sys.stderr)
         return 2
@@ -123,6 +154,15 @@ def run_shell(dsn: str | None, commands: Sequence[str]) -> int:
         if not sys.stdin.isatty():
             return 0 if shell.run(sys.stdin.read()) else 1
         return _prompt(shell, connection)
+
+
+def _connect(dsn: str) -> Connection:
+    try:
+        return psycopg.connect(dsn, autocommit=True)
+    except psycopg.OperationalError as error:
+        if error.pgconn is None or not error.pgconn.needs_password or not sys.stdin.isatty():
+            raise
+    return psycopg.connect(dsn, autocommit=True, password=getpass())
 
 
 def _prompt(shell: Shell, connection: Connection) -> int:

@@ -141,6 +141,10 @@ class Client:
         """Have a node drained and leave; it has left when `status` has it no more. Raises DatabaseError."""
         self._call("LeaveCluster", pb.LeaveClusterRequest(node_id=node), timeout)
 
+    def operate(self, method: str, body: bytes, *, timeout: float | None = None) -> bytes:
+        """Carry a request of the command line. Raises DatabaseError."""
+        return bytes(self._call("Operate", pb.OperateRequest(method=method, body=body), timeout).body)
+
     def backup(self, destination: str | Path, *, key_file: str | Path | None = None, full: bool = False) -> Backup:
         """As `AsyncClient.backup`."""
         return self._awaited(lambda client: client.backup(destination, key_file=key_file, full=full))

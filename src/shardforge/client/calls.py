@@ -82,6 +82,8 @@ class Target:
     password: str | None
     database: str
     tls: bool | str | Path
+    certificate: tuple[Path, Path] | None = None
+    """The user's, and its key."""
 
     @property
     def grpc_target(self) -> str:
@@ -104,7 +106,8 @@ class Target:
         if self.tls is False:
             return None
         roots = None if self.tls is True else Path(self.tls).read_bytes()
-        return grpc.ssl_channel_credentials(roots)
+        chain, key = (None, None) if self.certificate is None else (file.read_bytes() for file in self.certificate)
+        return grpc.ssl_channel_credentials(roots, key, chain)
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...]:

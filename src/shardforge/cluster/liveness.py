@@ -31,7 +31,7 @@ class Liveness:
         self._listening_since = now
         self._listened_at = now
         self._silent_after = silent_after
-        self._down_after = down_after
+        self.down_after = down_after
 
     def listen(self, now: float) -> None:
         """Say that this process runs; to be called every round. A long pause restarts the count of silence."""
@@ -59,7 +59,7 @@ class Liveness:
         return Sight(
             frozenset(node for node in silences if self._alive(node, now)),
             frozenset(node for node, seconds in silences.items() if seconds > self._silent_after),
-            frozenset(node for node, seconds in silences.items() if seconds > self._down_after),
+            frozenset(node for node, seconds in silences.items() if seconds > self.down_after),
         )
 
     def _alive(self, node: NodeId, now: float) -> bool:

@@ -42,6 +42,8 @@ class Member(msgspec.Struct, frozen=True):
     """The first process of its machine, if it is a further one (`processes.py`)."""
     process: int = 1
     """The number of the process on its machine."""
+    left_of: int = 0
+    """How many machines the cluster had when this node was taken out."""
 
     @property
     def first(self) -> NodeId:
@@ -86,6 +88,18 @@ def machine_count(members: Iterable[Member]) -> int:
     return len({member.first for member in members if not member.observer})
 
 
+def machines_ever(members: Collection[Member]) -> int:
+    """The most machines that the cluster has had at a time. It is not healthy with fewer copies than it had then."""
+    staying = machine_count(member for member in members if member.state == ACTIVE)
+    return max([staying, *(member.left_of for member in members)])
+
+
+def taken_out(members: Collection[Member], member: Member) -> list[Member]:
+    """The records of a node that is to leave, and of its machine's further processes."""
+    most = machines_ever(members)
+    return [replace(one, state=DRAINING, left_of=most) for one in (member, *further(members, member.id))]
+
+
 def like_its_machine(member: Member, members: Iterable[Member]) -> Member:
     """A further process is an observer exactly if its first one is. Rows of earlier versions say that all are."""
     first = next((one for one in members if one.id == member.machine), member)
@@ -104,6 +118,12 @@ def superseded(members: Iterable[Member], newcomer: Member) -> list[Member]:
     """
     others = further(members, newcomer.machine) if newcomer.machine else []
     return [member for member in others if member.process == newcomer.process and member.id != newcomer.id]
+
+
+def former_selves(members: Iterable[Member], newcomer: Member) -> list[Member]:
+    """The members at whose address a new machine was found: it has lost its disk."""
+    there = [one for one in present(members) if one.address == newcomer.address and one.id != newcomer.id]
+    return [] if newcomer.machine else [one for one in there if not one.machine]
 
 
 def odd(count: int) -> int:

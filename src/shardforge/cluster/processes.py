@@ -56,7 +56,7 @@ def settings_of(config: Config, number: int, port: int, first_port: int) -> Conf
     monitoring = config.monitoring
     if number > cluster.processes_used:  # it only gives its replicas away, and the port may be another's by now
         monitoring = replace(monitoring, metrics_port=0)
-    elif monitoring.metrics_port:
+    elif monitoring.metrics_port > 0:
         monitoring = replace(monitoring, metrics_port=monitoring.metrics_port + number - 1)
     return replace(config, cluster=own, monitoring=monitoring)
 

@@ -9,12 +9,16 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from shardforge.cluster.members import Member, machine_count
+from shardforge.cluster.members import ACTIVE, Member, machine_count, odd
 from shardforge.ids import NodeId, ShardId
 from shardforge.keys import without_values
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import Span
 from shardforge.storage.space import Space
+
+HEALTHY = "healthy"
+DEGRADED = "degraded"
+UNAVAILABLE = "unavailable"
 
 
 class ShardStatus(NamedTuple):
@@ -55,11 +59,14 @@ class Known(NamedTuple):
 
     under_replicated: int
     unavailable: int
+    silent: int = 0
+    """The nodes that do not answer, which only the controller knows."""
 
 
 def counts(document: Mapping[str, Any]) -> Known:
-    """The counts of under-replicated and unavailable shards in a status document."""
-    return Known(document["under_replicated_shards"], document["unavailable_shards"])
+    """The counts of what is wrong, in a status document."""
+    silent = 0 if document["read_only"] else sum(not node["alive"] for node in document["nodes"])
+    return Known(document["under_replicated_shards"], document["unavailable_shards"], silent)
 
 
 def document(
@@ -70,23 +77,61 @@ def document(
     shards: Sequence[ShardStatus],
     factor: int,
     events: Sequence[Mapping[str, Any]],
+    machines_ever: int = 0,
 ) -> dict[str, Any]:
     """The whole document."""
     alive = {figures.member.id for figures in nodes if figures.alive}
-    wanted = min(factor, machine_count(figures.member for figures in nodes))
-    described = [_shard(shard, alive, wanted - (wanted % 2 == 0)) for shard in shards]
-    return {
+    staying = machine_count(figures.member for figures in nodes if figures.member.state == ACTIVE)
+    wanted = copies_wanted(factor, staying, machines_ever)
+    described = [_shard(shard, alive, wanted) for shard in shards]
+    found = {
         "cluster": name,
         "cluster_id": cluster_id,
         "serving_node": serving,
         "read_only": serving is None,
         "replication_factor": factor,
+        "copies_wanted": wanted,
         "nodes": [_node(figures) for figures in nodes],
         "shards": described,
         "under_replicated_shards": sum(not shard["replicated"] for shard in described),
         "unavailable_shards": sum(not shard["available"] for shard in described),
         "events": list(events),
     }
+    health, summary = _verdict(found, staying)
+    return found | {"health": health, "summary": summary}
+
+
+def copies_wanted(factor: int, machines: int, machines_ever: int) -> int:
+    """How many working voters a healthy shard has."""
+    return odd(min(factor, max(machines, machines_ever)))
+
+
+def _verdict(found: Mapping[str, Any], machines: int) -> tuple[str, str]:
+    """The cluster's health in one word, and in one sentence."""
+    nodes, shards, wanted = found["nodes"], len(found["shards"]), found["copies_wanted"]
+    if found["read_only"]:
+        return UNAVAILABLE, "The cluster is unavailable: this node reaches no majority."
+    faults = []
+    if silent := [node["id"] for node in nodes if not node["alive"]]:
+        faults.append(f"{_named(silent)} {'does' if len(silent) == 1 else 'do'} not answer")
+    if full := [node["id"] for node in nodes if node["alive"] and node["disk"] == "full"]:
+        faults.append(f"the disk is full at {_named(full)}")
+    if count := found["unavailable_shards"]:
+        faults.append(f"{count} of {shards} shards {'has' if count == 1 else 'have'} no leader")
+        return UNAVAILABLE, f"The cluster is unavailable in part: {', and '.join(faults)}."
+    if count := found["under_replicated_shards"]:
+        remedy = ". Add a node, or lower replication.factor" if machines < wanted else ""
+        lack = f"fewer than {wanted} working copies" if wanted > 1 else "a replica that does not work"
+        faults.append(f"{count} of {shards} shards {'has' if count == 1 else 'have'} {lack}{remedy}")
+    if faults:
+        return DEGRADED, f"The cluster is degraded: {', and '.join(faults)}."
+    who = "its node answers" if len(nodes) == 1 else f"all {len(nodes)} nodes answer"
+    copies = "one copy" if wanted == 1 else f"{wanted} copies"
+    return HEALTHY, f"The cluster is healthy: {who}, and every shard has {copies}."
+
+
+def _named(nodes: Sequence[int]) -> str:
+    return f"node {nodes[0]}" if len(nodes) == 1 else f"nodes {', '.join(map(str, nodes))}"
 
 
 def _node(figures: NodeStatus) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 MIB = 1024 * 1024
+DEFAULT_PORT = 5432
 LOCALITY_MAX = 256
 """Characters of a locality."""
 _SIZE_UNITS = {"B": 1, "KB": 1024, "MB": MIB, "GB": 1024 * MIB, "TB": 1024 * 1024 * MIB}
@@ -45,8 +46,8 @@ def flag(value: Any) -> bool:
     """True or false."""
     if isinstance(value, bool):
         return value
-    if isinstance(value, str) and value.lower() in ("true", "false"):
-        return value.lower() == "true"
+    if isinstance(value, str) and value.lower() in ("true", "false", "on", "off"):
+        return value.lower() in ("true", "on")
     raise ValueError
 
 
@@ -130,6 +131,32 @@ def address(value: Any) -> str:
     if re.fullmatch(r"[0-9.]+", host):
         ipaddress.ip_address(host)
     return value  # type: ignore[no-any-return]  # checked to be text above
+
+
+def addresses(value: Any) -> str:
+    """Addresses with commas between them, each once; also given as a list."""
+    parts = ",".join(map(text, value)) if isinstance(value, list) else text(value)
+    return ",".join(dict.fromkeys(address(with_port(part.strip())) for part in parts.split(",") if part.strip()))
+
+
+def with_port(value: str) -> str:
+    """An address, with PostgreSQL's port unless it has one."""
+    if re.fullmatch(r"[0-9A-Fa-f]*:[0-9A-Fa-f]*:[0-9A-Fa-f:]*", value):
+        return join_address(value, DEFAULT_PORT)
+    return value if re.search(r":\d+$", value) else f"{value}:{DEFAULT_PORT}"
+
+
+def is_wildcard(host: str) -> bool:
+    """Whether listening at a host means listening at every address of the machine."""
+    return host in ("0.0.0.0", "::")
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can be meant."""
+    try:
+        return ipaddress.ip_address(host.split("%")[0]).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def split_address(value: str) -> tuple[str, int]:

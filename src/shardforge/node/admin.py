@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from shardforge import __version__
 from shardforge.cluster.health import Problems
-from shardforge.cluster.members import Member, machine_count, odd, present
+from shardforge.cluster.members import Member, machine_count, present
 from shardforge.cluster.plan import MOVE_SECONDS
-from shardforge.cluster.status import Known, NodeStatus, ShardStatus, counts, document, without_row_keys
+from shardforge.cluster.status import Known, NodeStatus, ShardStatus, copies_wanted, counts, document, without_row_keys
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
@@ -35,7 +35,7 @@ from shardforge.sql.session.commands import shard_view
 from shardforge.storage.layout import NodeIdentity
 
 if TYPE_CHECKING:
-    from shardforge.config import Config
+    from shardforge.config.live import LiveConfig
     from shardforge.sql.session.instance import Instance
 
 STATUS = Method("status", bytes, bytes)
@@ -54,7 +54,7 @@ class Operations:
 
     def __init__(
         self,
-        config: Config,
+        live: LiveConfig,
         identity: NodeIdentity,
         host: Host,
         peering: NodeAgent,
@@ -62,7 +62,7 @@ class Operations:
         now: Callable[[], float],
         instance: Callable[[], Instance | None],
     ) -> None:
-        self._config = config
+        self._live = live
         self._identity = identity
         self._host = host
         self._peering = peering
@@ -94,7 +94,7 @@ class Operations:
         return self._own_status(serving, None if controller is None else await controller.look_now())
 
     async def status_for_stranger(self, standing: Standing, _body: bytes) -> bytes:
-        """The status document for a command. Only one on this machine, or with a certificate, sees keys of rows."""
+        """The status document for a command. Only an operator sees keys of rows."""
         status = await self.status()
         return json.dumps(without_row_keys(status) if standing is Standing.UNKNOWN else status).encode()
 
@@ -142,7 +142,8 @@ class Operations:
         serving = self._peering.leading_node()
         if self._controller() is not None or serving is None:
             return counts(self._own_status(serving))
-        wanted = odd(min(self._config.replication.factor, machine_count(self._peering.book.members)))
+        book = self._peering.book
+        wanted = copies_wanted(self._live.now.replication.factor, machine_count(book.members), book.machines_ever)
         replicas = self._host.live
         return Known(
             sum(len(r.members.voters) < wanted or bool(r.members.voters_outgoing or r.failure) for r in replicas)
@@ -209,8 +210,9 @@ class Operations:
             serving,
             nodes,
             shards,
-            self._config.replication.factor,
+            self._live.now.replication.factor,
             [] if controller is None else list(controller.events),
+            self._peering.book.machines_ever,
         )
 
     def _shard_status(self, replica: Replica) -> ShardStatus:

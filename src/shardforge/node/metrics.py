@@ -180,6 +180,7 @@ class NodeMetrics:
         """The counts of `cluster status`: the controller has them of all shards, another node of its own."""
         known = self._operations.known()
         return {
+            "silent_nodes": known.silent,
             "read_only": int(self._peering.leading_node() is None),
             "under_replicated_shards": known.under_replicated,
             "unavailable_shards": known.unavailable,

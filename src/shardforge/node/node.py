@@ -20,7 +20,9 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
-from shardforge.config import Config, join_address, split_address
+from shardforge.config import Config
+from shardforge.config.live import LiveConfig
+from shardforge.config.loading import first_password
 from shardforge.ids import NodeId
 from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, STATUS, Operations
 from shardforge.node.agent import NodeAgent
@@ -30,20 +32,25 @@ from shardforge.node.controller.supervisor import Founders
 from shardforge.node.keyring import Keyring
 from shardforge.node.membership.address import AddressAnnouncer
 from shardforge.node.membership.admission import AdmissionService
+from shardforge.node.membership.arrival import Arrival
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.node.membership.join import JOIN
-from shardforge.node.metrics import MetricValues, NodeMetrics, asked_of
+from shardforge.node.membership.own_address import OwnAddress
+from shardforge.node.metrics import MetricValues, NodeMetrics
+from shardforge.node.monitoring import Monitoring
 from shardforge.node.public import cluster_of
+from shardforge.node.reloading import Reloader
 from shardforge.node.reports import AddressBook
 from shardforge.node.space import DiskWatch
 from shardforge.node.term import TermRunner
 from shardforge.ports import Network
+from shardforge.server.authentication import is_trusted, origin_of
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.peer.network import PeerNetwork
-from shardforge.server.peer.tls import peer_contexts
 from shardforge.server.server import Server
 from shardforge.server.sessions import Sessions
 from shardforge.server.siblings import Siblings
+from shardforge.server.tls import Certificates
 from shardforge.shard.calls import Method
 from shardforge.shard.files import Shelf
 from shardforge.shard.host import FilesOf, Host
@@ -79,7 +86,7 @@ class Founding(NamedTuple):
 
 
 class Node:
-    """One running node. `address` is where it listens."""
+    """One running node."""
 
     def __init__(
         self,
@@ -90,15 +97,20 @@ class Node:
         sockets: Sequence[socket.socket] = (),
         machine: NodeId | None = None,
         siblings: Siblings | None = None,
+        listening_since: float | None = None,
+        source: Callable[[], Config] | None = None,
     ) -> None:
-        """`seeds`: nodes of the cluster to join, as "host:port". Without them the node is a cluster of its own.
+        """`seeds` take the place of `cluster.join`. Without any, a new node is a cluster of its own.
 
         `sockets` listen already, in place of new ones. `machine`: the first process of this machine, if it is not this.
         `siblings`: the processes of this machine, if a parent runs them all.
+        `listening_since`: when the sockets were opened, by the monotonic clock, if members may have dialled them.
+        `source` reads the configuration again.
         """
         self.config = config
+        """As it was at the start."""
+        self.live = LiveConfig(config)
         self.machine = machine
-        self.address: tuple[str, int] = split_address(config.cluster.bind_address)
         self.telemetry = Telemetry()
         self.clock = SystemClock()
         self.host: Host | None = None
@@ -107,17 +119,21 @@ class Node:
         self.peering: NodeAgent | None = None
         self.admitting: AdmissionService | None = None
         self.operations: Operations | None = None
-        self.sessions = Sessions(config, self.telemetry, self.clock, siblings)
+        self.sessions = Sessions(self.live, self.telemetry, self.clock, siblings)
         self.server: Server | None = None
-        self._seeds = tuple(seeds)
+        self._seeds = tuple(seeds or config.cluster.seeds)
+        self._address = OwnAddress(config.cluster, machine)
+        self._listening_since = listening_since
+        self._source = source
+        self._reloader: Reloader | None = None
+        self._monitoring = Monitoring(self, siblings)
         self._founding = founding or Founding("", {})
         self._sockets = sockets
         self._siblings = siblings
-        self._tcp: PeerNetwork | None = None
+        self.network: PeerNetwork | None = None
         self._local = LocalIdentity(config, machine)
         self._random = random.Random()
         self._started_us = self.clock.wall_us()
-        self._closers: list[Callable[[], None]] = []
         self._blocking: ThreadBlocking | None = None
         self._belonging: AddressAnnouncer | None = None
         self._metrics: NodeMetrics | None = None
@@ -131,7 +147,7 @@ class Node:
     @property
     def cluster_id(self) -> str:
         """The cluster that this node belongs to; empty before it is admitted."""
-        return "" if self._tcp is None else self._tcp.cluster_id
+        return "" if self.network is None else self.network.cluster_id
 
     @property
     def instance(self) -> Instance | None:
@@ -152,7 +168,17 @@ class Node:
     @property
     def advertised(self) -> str:
         """Where other nodes reach this one."""
-        return self.config.cluster.advertise_address or join_address(*self.address)
+        return self._address()
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """Where it listens."""
+        return self._address.listening
+
+    @property
+    def http_port(self) -> int:
+        """The port of the console and the metrics; 0: there is none."""
+        return 0 if self._monitoring.site is None else self._monitoring.site.port
 
     async def start(self) -> None:
         """Bring the node up. Raises DatabaseError, with everything released, when it cannot."""
@@ -165,25 +191,30 @@ class Node:
             raise
 
     async def _start(self) -> None:
-        config = self.config
+        config, local, founding = self.config, self._local, self._founding
         self._blocking = ThreadBlocking()
-        local, founding = self._local, self._founding
-        known = local.open_known(joins=bool(self._seeds), cluster_id=founding.cluster_id)
-        self._tcp = tcp = founding.make_peers(
-            NodeId(0) if known is None else self.id,
-            "" if known is None else known.cluster_id,
-            self._random,
-            peer_contexts(config),
-        )
+        self._reloader = reloader = Reloader(self.live, self._source, self._address, self.clock)
+        first_password(config.security)  # a file that cannot be read is told at once
+        known = local.open_known()
         if self._siblings is None and local.directory is not None:
             require_whole(local.directory.path)
+        self.network = tcp = founding.make_peers(
+            NodeId(0) if known is None else self.id, "" if known is None else known.cluster_id, self._random
+        )
+        tcp.own_address, tcp.trusts = self._address, self._trusts
+        tcp.own_problem = lambda: reloader.certificates.problem(self.clock.wall_us())
+        if known is None and not self._seeds and self._listening_since is None:
+            known = local.found(tcp, founding.cluster_id)
         local.key = founding.key or local.key
-        if known is not None:
-            self._use_key(local.key)
+        self._use_key(local.key)
+        arrival = Arrival(config, self._seeds, local, tcp, self._address, self.clock, lambda: self.peering)
         gateway = Gateway(self.sessions, self._blocking, cluster_of(self))
         self.server = Server(config, self.sessions, tcp, gateway)
-        self.address = await self.server.listen(self._sockets)
-        identity = known or await local.become_known(tcp, self._seeds, self.advertised)
+        reloader.users.append(self._use_certificates)
+        self._use_certificates(reloader.certificates)
+        self._address.listening = await self.server.listen(self._sockets)
+        await self._monitoring.listen(gateway)
+        identity = await arrival.identity(known, self._listening_since)
         self._use_key(local.key)
         log.info("ShardForge %s starts as node %d of %s", __version__, self.id, identity.cluster_name)
         network = founding.network or tcp
@@ -210,7 +241,7 @@ class Node:
             network,
             self._blocking,
             self.clock,
-            lambda: self.advertised,
+            self._address,
             config.cluster.locality,
         )
         if local.book is not None:
@@ -219,13 +250,22 @@ class Node:
         elif founding.nodes:
             nodes = [(NodeId(node), address) for node, address in founding.nodes.items()]
             self.peering.learn(AddressBook(0, NodeId(0), nodes))
+        await self._address.follow(self.peering.book)
+        reloader.check()
         keyring = Keyring(local.key, self.peering.calls, self._keep_key, lambda: secrets.token_hex(32))
         self.admitting = AdmissionService(
-            identity, config.security, self.peering, keyring, lambda: self.controller, lambda: self.instance
+            identity,
+            self.live,
+            tcp,
+            self._address,
+            self.peering,
+            keyring,
+            lambda: self.controller,
+            lambda: self.instance,
         )
         tcp.serve_strangers(JOIN.name, self.admitting.on_stranger)
         self.operations = Operations(
-            config,
+            self.live,
             identity,
             self.host,
             self.peering,
@@ -240,7 +280,8 @@ class Node:
             network,
             self.clock,
             lambda: self.controller,
-            lambda: self.advertised,
+            self._address,
+            arrival.find_members,
         )
         Verification(
             self.host,
@@ -250,7 +291,7 @@ class Node:
         )
         founders = {NodeId(n): address for n, address in founding.nodes.items()}
         self.serving = TermRunner(
-            config,
+            self.live,
             self.services,
             self.peering,
             self.sessions,
@@ -276,7 +317,7 @@ class Node:
         self.sessions.following = self.serving.following
         if self.host.find_meta() is not None and self.host.meta.alone:
             await self.serving.first_term()
-        self._observe()
+        self._monitoring.start()
         log.info("ready for connections on %s:%d", *self.address)
 
     async def _keep_key(self, key: ClusterKey) -> None:
@@ -287,12 +328,16 @@ class Node:
         self._use_key(key)
 
     def _use_key(self, key: ClusterKey) -> None:
-        if self._tcp is not None:
-            self._tcp.use_key(ClusterKey(key.secret, key.required and self.config.security.require_cluster_key))
+        if self.network is not None:
+            required = self.config.security.require_cluster_key
+            member = bool(self.network.cluster_id)
+            self.network.use_key(ClusterKey(key.secret if required or member else "", key.required and required))
 
     def _nodes(self) -> list[NodeId]:
         """All nodes that this one knows of, itself included."""
-        return sorted({self.id, *(() if self._tcp is None else self._tcp.nodes), *map(NodeId, self._founding.nodes)})
+        return sorted(
+            {self.id, *(() if self.network is None else self.network.nodes), *map(NodeId, self._founding.nodes)}
+        )
 
     async def dismissed(self) -> None:
         """Return when this node has left the cluster, and is to stop."""
@@ -304,49 +349,57 @@ class Node:
         return {} if self._metrics is None else self._metrics.read()
 
     def _store_metrics(self) -> MetricValues:
-        if self.serving is None:
+        if self.serving is None or self._reloader is None:
             return {}
-        return {**self.serving.following.figures(), **({} if self.store is None else self.store.metrics())}
+        own = {**self._reloader.figures(), "ready": int(self.sessions.ready)}
+        return {**own, **self.serving.following.figures(), **({} if self.store is None else self.store.metrics())}
 
-    def _observe(self) -> None:
-        monitoring = self.config.monitoring
-        assert self.server is not None, "called by start"
-        if monitoring.metrics_port:
-            from shardforge.adapters.metrics import serve_metrics  # 30 MB that few nodes need
+    def _use_certificates(self, certificates: Certificates) -> None:
+        if self.network is not None and self.server is not None:
+            self.network.tls = certificates.peers
+            self.server.use_tls(certificates.clients)
+        if self._monitoring.site is not None:
+            self._monitoring.site.renew_tls()
 
-            siblings = self._siblings if self.config.cluster.processes_used > 1 else None
-            http, _ = serve_metrics(
-                self.address[0],
-                monitoring.metrics_port,
-                self.telemetry,
-                asked_of(asyncio.get_running_loop(), self.metrics),
-                self.id,
-                siblings.metrics_ports if siblings and not self.machine else None,
-            )
-            if siblings and self.machine:
-                siblings.note_metrics_port(self.id, monitoring.metrics_port)
-            self._closers += [http.server_close, http.shutdown]
-        if monitoring.enable_tracing:
-            from shardforge.adapters.tracing import start_tracing  # 30 MB that few nodes need
+    def _trusts(self, transport: asyncio.BaseTransport) -> bool:
+        """Whether a command without a key or a certificate may operate the cluster.
 
-            self.sessions.log.record_span, stop = start_tracing(str(self.id), monitoring.otlp_endpoint)
-            self._closers.append(stop)
+        One on this machine may while no role has a password. Afterwards it could be a proxy for anybody.
+        """
+        origin, instances = origin_of(transport, tls=False), self.sessions.instances
+        if origin is None:
+            return False
+        local = origin.server is not None and origin.host == origin.server[0]
+        is_open = bool(instances) and not instances[0].catalog.has_passwords
+        return is_trusted(self.live.now.security, origin) or (local and is_open)
 
     async def kill(self) -> None:
         """Stop at once, as a crash would: nothing is handed over, nothing made durable. For tests."""
         assert self.host is not None, "running"
         assert self.server is not None, "running"
         self.host.kill()
-        if self._tcp is not None:
-            await self._tcp.close()
+        if self.network is not None:
+            await self.network.close()
         await self.server.drain(0)
         self.host = None
         await self._release()
 
     # ---- stopping --------------------------------------------------------------------------------
 
+    async def linger(self) -> None:
+        """Be unready, and serve on until load balancers have noticed and pools have let go."""
+        if self.sessions.stopping or self.server is None:
+            return
+        self.sessions.stopping = True
+        cluster, site = self.live.now.cluster, self._monitoring.site
+        if site is not None and site.is_watched:
+            log.info("this node is unready, and stops in %g s", cluster.unready_sec)
+            await self.clock.sleep(cluster.unready_sec)
+        await self.server.await_departures(cluster.drain_sec)
+
     async def stop(self) -> None:
         """Let the clients' work end, give the shards to other leaders, and stop. Each step is bounded in time."""
+        await self.linger()
         if self.server is not None:
             log.info("draining connections")
             lone = self.config.cluster.observer or (self.host is not None and self.host.alone)
@@ -358,6 +411,7 @@ class Node:
 
     async def _release(self) -> None:
         self._metrics = None
+        await self._monitoring.stop()
         if self._disk is not None:
             await self._disk.stop()
             self._disk = None
@@ -367,12 +421,10 @@ class Node:
         if self.host is not None:
             await self.host.close()
             self.host = None
-        if self._tcp is not None:
-            await self._tcp.close()
-            self._tcp = None
+        if self.network is not None:
+            await self.network.close()
+            self.network = None
         if self._blocking is not None:
             self._blocking.close()
             self._blocking = None
-        while self._closers:
-            self._closers.pop()()
         self._local.close()

@@ -40,4 +40,9 @@ def cluster_of(node: Node) -> Cluster:
 
         return metrics_text(node.telemetry, node.metrics)
 
-    return Cluster(status, leave, join, metrics)
+    async def operate(method: str, body: bytes) -> bytes:
+        operations()
+        assert node.network is not None, "made before the operations"
+        return await node.network.operate(method, body)
+
+    return Cluster(status, leave, join, metrics, operate)

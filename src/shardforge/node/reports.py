@@ -78,6 +78,7 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
     """The term in which the controller leads the meta shard. A book of an older term is out of date."""
     machines: dict[NodeId, NodeId] = {}
     """The first process of each further one's machine."""
+    machines_ever: int = 0
 
     @property
     def members(self) -> list[Member]:

@@ -13,12 +13,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from shardforge.config import Config
+from shardforge.config.live import LiveConfig
+from shardforge.config.loading import first_password
 from shardforge.ids import NodeId
 from shardforge.node.unreadable import tell_unreadable
 from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.cleanup import undone_by
+from shardforge.server.authentication import SUPERUSER
 from shardforge.shard.services import ShardServices
 from shardforge.sql.bulk.workers import Workers
+from shardforge.sql.catalog.passwords import secret_of
 from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.copy import ColumnarCopy
@@ -28,6 +32,7 @@ from shardforge.sql.columnar.sharing import CopyService, SharedCopy
 from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.session.background_analysis import summarize
 from shardforge.sql.session.cluster.sharing import share
+from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.sql.session.instance import Instance, PlanCache
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.session.session import Session
@@ -70,7 +75,7 @@ class ServingTerm:
     async def begin(
         cls,
         services: ShardServices,
-        config: Config,
+        live: LiveConfig,
         clock: Clock,
         blocking: Blocking,
         telemetry: Telemetry,
@@ -80,6 +85,7 @@ class ServingTerm:
         machine: NodeId | None,
     ) -> ServingTerm:
         """Wait until a controller admits this node, and load the catalog. `machine`: see `Member`."""
+        config = live.now
         host, store = services.host, await join_store(services, config)
         host.damaged()  # what was met just now counts from the first statement on
         try:
@@ -92,7 +98,7 @@ class ServingTerm:
         spill = SpillSpace(directory, config.columns.spill_size, host.lacks_space)
         workers = Workers(blocking, None if directory is None else directory / "bulk")
         instance = Instance(
-            config=config,
+            live=live,
             store=store,
             catalog=catalog,
             clock=clock,
@@ -112,7 +118,7 @@ class ServingTerm:
         instance.renewer = renewer = Renewer(store, catalog, clock, enabled=config.sql.auto_analyze)
         if config.columns.enabled:
             instance.columnar = _columnar(instance, store, workers, renewer, machine)
-        return cls(
+        term = cls(
             store,
             instance,
             {
@@ -121,6 +127,19 @@ class ServingTerm:
                 "unreadable": tell_unreadable(host, instance, clock),
             },
         )
+        await undone_by(term._prepare_logins(), term.end)
+        return term
+
+    async def _prepare_logins(self) -> None:
+        """No client may come in before the rules and the first password hold."""
+        await read_settings(self.instance)
+        role, security = self.instance.catalog.role_named(SUPERUSER), self.instance.config.security
+        if role is not None and role.verifier is None and (password := first_password(security)):
+            session = Session(self.instance, user=SUPERUSER, database=self.instance.catalog.open_database())
+            try:
+                await session.execute(f"ALTER ROLE {SUPERUSER} PASSWORD '{secret_of(password)}'")
+            finally:
+                await session.close()
 
     async def end(self) -> None:
         """Stop what works in the background. Sessions have been ended before."""

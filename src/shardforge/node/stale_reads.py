@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from shardforge.config import Config
+from shardforge.config.live import LiveConfig
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
@@ -40,7 +40,7 @@ class StaleReads:
 
     def __init__(
         self,
-        config: Config,
+        live: LiveConfig,
         services: ShardServices,
         clock: Clock,
         telemetry: Telemetry,
@@ -56,7 +56,7 @@ class StaleReads:
         self.standby: Instance | None = None
         """The instance for all other new sessions, while this node stands by."""
         self.closed = ClosedTimestamps()
-        self._config = config
+        self._live = live
         self._services = services
         self._host = services.host
         self._clock = clock
@@ -142,7 +142,7 @@ class StaleReads:
     async def ready(self, level: str) -> Instance | None:
         """The instance for a session of that level, "bounded" or "eventual"; None where there is none."""
         store = self._opened()
-        age_us_max = None if level == "eventual" else self._config.replication.max_staleness_ms * 1000
+        age_us_max = None if level == "eventual" else self._live.now.replication.max_staleness_ms * 1000
         if store is None or not await store.wait_ready(age_us_max) or self._store is not store:
             return None
         if self.instance is None and self._has_catalog(store):
@@ -187,13 +187,13 @@ class StaleReads:
     def _made(self, store: PastStore, *, standby: bool) -> Instance:
         assert self._catalog is not None, "`_has_catalog` has made it"
         return Instance(
-            config=self._config,
+            live=self._live,
             store=store,
             catalog=self._catalog,
             clock=self._clock,
             telemetry=self._telemetry,
             random=self._random,
-            plans=PlanCache(self._config.sql.statement_cache_size),
+            plans=PlanCache(self._live.now.sql.statement_cache_size),
             set_log_level=self._set_log_level,
             started_us=self._started_us,
             follower=store,

@@ -18,7 +18,7 @@ from shardforge.adapters import logs
 from shardforge.backup.local import LocalCluster
 from shardforge.cluster.members import Member
 from shardforge.cluster.plan import Settings
-from shardforge.config import Config
+from shardforge.config.live import LiveConfig
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
@@ -67,7 +67,7 @@ class TermRunner:
 
     def __init__(
         self,
-        config: Config,
+        live: LiveConfig,
         services: ShardServices,
         peering: NodeAgent,
         sessions: Sessions,
@@ -86,7 +86,7 @@ class TermRunner:
         self.term: ServingTerm | None = None
         """The present term; None while this node joins."""
         self.following = StaleReads(
-            config,
+            live,
             services,
             clock,
             telemetry,
@@ -99,7 +99,7 @@ class TermRunner:
         self._begin = partial(
             ServingTerm.begin,
             services,
-            config,
+            live,
             clock,
             blocking,
             telemetry,
@@ -108,7 +108,7 @@ class TermRunner:
             started_us,
             machine,
         )
-        self._config = config
+        self._live = live
         self._host = services.host
         self._peering = peering
         self._sessions = sessions
@@ -199,7 +199,7 @@ class TermRunner:
         """Look after the cluster, until cancelled."""
         log.info("this node leads the meta shard, and is the controller")
         self._supervisor = supervisor = Supervisor(
-            self._config,
+            self._live,
             self._peering,
             store,
             self._clock,

@@ -1,22 +1,185 @@
-"""The rule for who has to prove a password, and the error for a wrong proof. All protocols go by them."""
+"""Who may log in, and with which proof. All protocols go by this.
+
+A password that is given as it is, as gRPC and the console do, is checked against the role's SCRAM verifier on a thread,
+and once for each password: what was right is remembered as a keyed digest.
+"""
 
 from __future__ import annotations
 
-import ipaddress
+import asyncio
+import hashlib
+import hmac
+import logging
+import secrets
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 
 from shardforge.config import SecurityConfig
-from shardforge.errors import NetworkError
+from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, Login, rule_for
+from shardforge.errors import DatabaseError, NetworkError
+from shardforge.ports import Blocking, Clock
+from shardforge.server.failed_logins import FailedLogins
+from shardforge.server.statement_log import StatementLog
+from shardforge.sql.catalog.descriptors import Role
+from shardforge.sql.catalog.passwords import ITERATIONS, SALT_BYTES, Verifier, derive, usable_verifier
+from shardforge.sql.session.cluster.system_settings import read_settings
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import Origin
+
+T = TypeVar("T")
+
+SUPERUSER: Final = "shardforge"
+REMEMBERED_MAX: Final = 1000
+WAIT_SECONDS_MAX: Final = 10.0
+
+log = logging.getLogger("shardforge.login")
 
 
-def needs_password(security: SecurityConfig, host: str) -> bool:
-    """Whether a client from `host` must prove a password. An empty host is a local socket."""
-    if security.authentication == "trust":
-        return False
-    if security.authentication == "scram-sha-256":
-        return True
-    return bool(host) and not ipaddress.ip_address(host.split("%")[0]).is_loopback
+class Attempt(NamedTuple):
+    """A client that wants to log in."""
+
+    origin: Origin
+    user: str
+    database: str
+    """Empty for a call that concerns all databases."""
+
+
+def origin_of(transport: asyncio.BaseTransport, *, tls: bool) -> Origin | None:
+    """Where a connection comes from; None when it has gone."""
+    peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+    if not isinstance(peer, tuple):
+        return None
+    certificate = transport.get_extra_info("peercert") if tls else None
+    certified = None
+    if certificate:
+        names = [value for part in certificate.get("subject", ()) for name, value in part if name == "commonName"]
+        certified = names[-1] if names else ""
+    return Origin(peer[0], peer[1], tls, (own[0], own[1]) if own else None, certified)
 
 
 def failed(user: str) -> NetworkError:
     """The one answer to every kind of wrong password, unknown role included."""
     return NetworkError(f'password authentication failed for user "{user}"', "28P01")
+
+
+def check_tls(security: SecurityConfig, origin: Origin, hint: str) -> None:
+    """Refuse whoever came in the clear where TLS is required. Raises NetworkError 28000."""
+    if security.tls_required and not origin.tls:
+        raise NetworkError("connection requires TLS", "28000", hint=hint)
+
+
+def needs_password(security: SecurityConfig, attempt: Attempt, groups: frozenset[str]) -> bool:
+    """Whether the rules ask for a password. Raises NetworkError 28000 if they refuse the login in any case."""
+    origin, user, database = attempt
+    rule = rule_for(security.rules_in_force, Login(origin.host, origin.tls, user, groups, database))
+    if rule is None or rule.method == REJECT:
+        encryption = "SSL encryption" if origin.tls else "no encryption"
+        who = f'host "{origin.host}", user "{user}", database "{database}", {encryption}'
+        words = "no pg_hba.conf entry for" if rule is None else "pg_hba.conf rejects connection for"
+        raise NetworkError(f"{words} {who}", "28000", hint="The setting security.rules has the entries.")
+    if (rule.method == CERTIFICATE or rule.options) and origin.certified is None:
+        raise NetworkError("connection requires a valid client certificate", "28000")
+    if (rule.method == CERTIFICATE or "clientcert=verify-full" in rule.options) and origin.certified != user:
+        raise NetworkError(f'certificate authentication failed for user "{user}"', "28000")
+    return rule.method == PASSWORD
+
+
+def is_trusted(security: SecurityConfig, origin: Origin) -> bool:
+    """Whether a client would be the superuser without a password."""
+    try:
+        return not needs_password(security, Attempt(origin, SUPERUSER, ""), frozenset({SUPERUSER}))
+    except NetworkError:
+        return False
+
+
+class Logins:
+    """The logins of one node."""
+
+    def __init__(self, errors: StatementLog, clock: Clock) -> None:
+        self._errors = errors
+        self._clock = clock
+        self._failures = FailedLogins()
+        self._key = secrets.token_bytes(32)
+        self._right: dict[Verifier, bytes] = {}
+        """A digest of the password that was right, by verifier."""
+
+    async def needs_password(self, instance: Instance, attempt: Attempt) -> bool:
+        """See the function."""
+        if instance.reads_past:  # this node may not have been a member since the last ALTER SYSTEM
+            await read_settings(instance)
+        return needs_password(instance.config.security, attempt, instance.catalog.groups_of(attempt.user))
+
+    async def judged(self, attempt: Attempt, judge: Callable[[], T]) -> T:
+        """The outcome of a proof, which raises 28P01 if it is wrong. After failures it has to wait for its turn.
+
+        A right proof waits too, or the wait would tell a guess from it.
+        """
+        who, began = (attempt.origin.host, attempt.user), self._now()
+        while (pause := self._failures.pause(*who, self._now())) > 0:
+            if self._now() + pause > began + WAIT_SECONDS_MAX:
+                hint = "Another client at this address keeps giving wrong passwords."
+                raise NetworkError(f'too many failed logins from "{attempt.origin.host}"', "28000", hint=hint)
+            await self._clock.sleep(pause)
+        try:
+            outcome = judge()
+        except NetworkError:
+            self._failures.fail(*who, self._now())
+            raise
+        self._failures.succeed(*who, self._now())
+        return outcome
+
+    async def by_password(self, instance: Instance, attempt: Attempt, password: str | None, blocking: Blocking) -> Role:
+        """The role of a client that gives its password as it is. Raises NetworkError."""
+        role = instance.catalog.role_named(attempt.user)
+        try:
+            if await self.needs_password(instance, attempt):
+                verifier = usable_verifier(role, instance.clock.wall_us())
+                right = await self._is_right(verifier, password or "", blocking) and password is not None
+                await self.judged(attempt, partial(_require, right, attempt.user))
+            if role is None or not role.login:
+                raise NetworkError(f'role "{attempt.user}" does not exist or may not log in', "28000")
+        except NetworkError as error:
+            self.refused(error, attempt)
+            raise
+        return role
+
+    async def _is_right(self, verifier: Verifier | None, password: str, blocking: Blocking) -> bool:
+        digest = hashlib.blake2b(password.encode(), key=self._key).digest()
+        if verifier is not None and hmac.compare_digest(self._right.get(verifier, b""), digest):
+            return True
+        if not await blocking.run(partial(_matches, verifier, password)) or verifier is None:
+            return False
+        if len(self._right) >= REMEMBERED_MAX:
+            self._right.clear()
+        self._right[verifier] = digest
+        return True
+
+    def refused(self, error: DatabaseError, attempt: Attempt | None) -> None:
+        """Count and write down a login that has failed."""
+        self._errors.telemetry.logins_failed_total += error.sqlstate.startswith("28")
+        self._errors.error(error, attempt)
+
+    def _now(self) -> float:
+        return self._clock.monotonic_ns() / 1e9
+
+
+def log_login(attempt: Attempt) -> None:
+    """Write a login down, as log_connections asks."""
+    origin, user, database = attempt
+    fields = {"client": origin.host, "port": origin.port, "user": user, "database": database, "tls": origin.tls}
+    log.info("connection authorized: %r to %r from %s", user, database, origin.host, extra={"fields": fields})
+
+
+def _require(right: bool, user: str) -> None:
+    if not right:
+        raise failed(user)
+
+
+def _matches(verifier: Verifier | None, password: str) -> bool:
+    """Whether a password has that verifier; takes as long when there is none."""
+    if verifier is None:
+        derive(password, secrets.token_bytes(SALT_BYTES), ITERATIONS)
+        return False
+    made = derive(password, verifier.salt, verifier.iterations)
+    return hmac.compare_digest(made.stored_key, verifier.stored_key)

@@ -21,7 +21,7 @@ import socket
 import ssl
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 from shardforge.errors import NetworkError
 
@@ -41,6 +41,18 @@ _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 log = logging.getLogger("shardforge.listener")
 
 
+Choice = tuple[Callable[[], asyncio.Protocol] | None, ssl.SSLContext | None]
+"""The protocol for a connection, None to close it, and the TLS that comes first."""
+
+
+class Protocols(Protocol):
+    """Those who are served at one address."""
+
+    def for_first_byte(self, first: bytes) -> Choice:
+        """Who gets a connection that begins so."""
+        ...
+
+
 @dataclass(slots=True)
 class Callers:
     """The protocols for each kind of caller. Other nodes, gRPC and TLS are None where they are not served."""
@@ -52,17 +64,36 @@ class Callers:
     """Given whether TLS is up already."""
     tls: ssl.SSLContext | None = None
 
+    def for_first_byte(self, first: bytes) -> Choice:
+        """See `Protocols`."""
+        if first == b"S":
+            return self.peer, None
+        if first == b"P":
+            grpc = self.grpc
+            return (None if grpc is None else lambda: grpc(False)), None
+        if first == b"\x16" and self.tls is not None:
+            return (lambda: _ByAlpn(self)), self.tls
+        return (lambda: self.postgres(False)), None
+
+    def for_alpn(self, name: str | None) -> asyncio.Protocol | None:
+        """The protocol for a client that asked for `name` while TLS was set up; None: there is none."""
+        if name == "postgresql":
+            return self.postgres(True)
+        if name == "h2" and self.grpc is not None:
+            return self.grpc(True)
+        return None
+
 
 class _ByAlpn(asyncio.Protocol):
     """A connection whose TLS is up: handed to whom the client asked for by ALPN."""
 
-    def __init__(self, listener: Listener) -> None:
-        self._listener = listener
+    def __init__(self, callers: Callers) -> None:
+        self._callers = callers
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport = cast("asyncio.Transport", transport)
         name = transport.get_extra_info("ssl_object").selected_alpn_protocol()
-        protocol = self._listener.protocol_by_alpn(name)
+        protocol = self._callers.for_alpn(name)
         if protocol is None:
             transport.abort()
         else:
@@ -76,7 +107,7 @@ class Listener:
     `files_max`: how many descriptors the process may have; 0: what the system says.
     """
 
-    def __init__(self, callers: Callers, silence_seconds: float, files_max: int = 0) -> None:
+    def __init__(self, callers: Protocols, silence_seconds: float, files_max: int = 0) -> None:
         files_max = files_max or resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         self._clients_end = files_max - min(RESERVED_MAX, files_max // 4)
         """The first descriptor that no client gets. A new one is always the lowest that is free."""
@@ -184,7 +215,7 @@ class Listener:
         if sock.fileno() >= self._clients_end and first != b"S":
             self._refuse(sock, first)
             return
-        protocol, tls = self._protocol(first)
+        protocol, tls = self._callers.for_first_byte(first)
         if protocol is None:
             sock.close()
             return
@@ -202,17 +233,6 @@ class Listener:
 
     # ---- handing on ------------------------------------------------------------------------------
 
-    def _protocol(self, first: bytes) -> tuple[Callable[[], asyncio.Protocol] | None, ssl.SSLContext | None]:
-        callers = self._callers
-        if first == b"S":
-            return callers.peer, None
-        if first == b"P":
-            grpc = callers.grpc
-            return (None if grpc is None else lambda: grpc(False)), None
-        if first == b"\x16" and callers.tls is not None:
-            return (lambda: _ByAlpn(self)), callers.tls
-        return (lambda: callers.postgres(False)), None
-
     async def _adopt(
         self,
         sock: socket.socket,
@@ -229,14 +249,6 @@ class Listener:
         except BaseException:
             sock.close()
             raise
-
-    def protocol_by_alpn(self, name: str | None) -> asyncio.Protocol | None:
-        """The protocol for a client that asked for `name` while TLS was set up; None: there is none."""
-        if name == "postgresql":
-            return self._callers.postgres(True)
-        if name == "h2" and self._callers.grpc is not None:
-            return self._callers.grpc(True)
-        return None
 
 
 def _lowered(sock: socket.socket) -> socket.socket:
@@ -265,6 +277,14 @@ def open_sockets(infos: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
             sock.close()
         raise
     return made
+
+
+def listening_at(host: str, port: int) -> list[socket.socket]:
+    """Sockets that listen at an address. Blocks. Raises NetworkError."""
+    try:
+        return open_sockets(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE))
+    except OSError as error:
+        raise cannot_listen(host, port, error) from error
 
 
 def cannot_listen(host: str, port: int, error: OSError) -> NetworkError:

@@ -13,7 +13,7 @@ from shardforge.server.listener import Callers, Listener, cannot_listen
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.pgwire.connection import STARTUP_SECONDS_MAX, Connection
 from shardforge.server.sessions import Sessions, shutdown_error
-from shardforge.server.tls import server_tls
+from shardforge.server.tls import ServerTls
 
 CANCEL = "session.cancel"
 """Passes on a cancel request: a session's number in `ID_BYTES` bytes, then its secret."""
@@ -31,7 +31,8 @@ class Server:
         self._config = config
         self._peers = peers
         self.gateway = gateway
-        self._tls = server_tls(config)
+        self._tls: ServerTls | None = None
+        self._callers = Callers(self._connection, peers.accept, None if gateway is None else gateway.accept)
         self.listener: Listener | None = None
         peers.serve(CANCEL, self._on_cancel)
         sessions.cancel_elsewhere = self._cancel_elsewhere
@@ -39,23 +40,21 @@ class Server:
     async def listen(self, sockets: Sequence[socket.socket] = ()) -> tuple[str, int]:
         """Accept clients, at `sockets` if there are any; returns the address. Raises NetworkError when it is in use."""
         host, port = split_address(self._config.cluster.bind_address)
-        callers = Callers(
-            lambda tls: self._connection(tls=tls),
-            grpc=None if self.gateway is None else self.gateway.accept,
-            tls=None if self._tls is None else self._tls.context,
-        )
-        callers.peer = self._peers.accept
-        self.listener = listener = Listener(callers, STARTUP_SECONDS_MAX)
+        self.listener = listener = Listener(self._callers, STARTUP_SECONDS_MAX)
         try:
             return listener.listen_on(sockets) if sockets else await listener.listen(host, port)
         except OSError as error:
             raise cannot_listen(host, port, error) from error
 
+    def use_tls(self, tls: ServerTls | None) -> None:
+        """Offer this to the clients that connect from now on."""
+        self._tls, self._callers.tls = tls, None if tls is None else tls.context
+
     def client_count(self) -> int:
         """How many clients are connected."""
         return len(self.connections)
 
-    def _connection(self, *, tls: bool = False) -> Connection:
+    def _connection(self, tls: bool) -> Connection:
         return Connection(self.sessions, self.connections, offered_tls=self._tls, tls=tls)
 
     def _on_cancel(self, _node: NodeId, body: bytes) -> bytes:
@@ -64,6 +63,12 @@ class Server:
 
     def _cancel_elsewhere(self, process_id: int, secret: bytes) -> None:
         self._peers.tell(node_of_session(process_id), CANCEL, process_id.to_bytes(ID_BYTES, "big") + secret)
+
+    async def await_departures(self, seconds: float) -> None:
+        """Return when the clients have closed their connections themselves, or after so long."""
+        deadline = asyncio.get_running_loop().time() + seconds
+        while self.connections and (left := deadline - asyncio.get_running_loop().time()) > 0:
+            await asyncio.wait([client.closed for client in self.connections], timeout=left)
 
     async def drain(self, seconds: float) -> None:
         """Stop accepting, let running statements end, then close what is left."""

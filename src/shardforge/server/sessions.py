@@ -13,8 +13,10 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from shardforge.config import Config
+from shardforge.config.live import LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, TransactionError
 from shardforge.ports import Clock
+from shardforge.server.authentication import Attempt, Logins
 from shardforge.server.siblings import Siblings
 from shardforge.server.statement_log import StatementLog
 from shardforge.sql.catalog.descriptors import Role
@@ -24,7 +26,8 @@ from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Process
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.settings.parameters import normalized, usable
+from shardforge.sql.session.settings.defaults import defaults_of
+from shardforge.sql.session.settings.parameters import usable
 from shardforge.sql.session.settings.roles import IDENTITY, NO_ROLE, ROLE
 from shardforge.sql.session.settings.values import Settings
 from shardforge.telemetry import Telemetry
@@ -89,10 +92,13 @@ class FollowerSessions(Protocol):
 class Sessions:
     """The sessions of one node."""
 
-    def __init__(self, config: Config, telemetry: Telemetry, clock: Clock, siblings: Siblings | None = None) -> None:
-        self.config = config
+    def __init__(self, live: LiveConfig, telemetry: Telemetry, clock: Clock, siblings: Siblings | None = None) -> None:
+        self.live = live
         self.telemetry = telemetry
-        self.log = StatementLog(config, telemetry, clock)
+        self.log = StatementLog(telemetry, clock)
+        self.logins = Logins(self.log, clock)
+        self.stopping = False
+        """Whether this node is about to stop, and wants no new clients."""
         self.instance: Instance | None = None
         """The instance that sessions run on; None while this node does not serve."""
         self.following: FollowerSessions | None = None
@@ -108,16 +114,31 @@ class Sessions:
         if siblings is not None:
             telemetry.on_connections = siblings.note_sessions
 
+    @property
+    def config(self) -> Config:
+        """The configuration that is in force now."""
+        return self.live.now
+
     # ---- who serves ------------------------------------------------------------------------------
 
     def serve(self, instance: Instance) -> None:
         """Let sessions begin."""
         self.instance = instance
+        self._attach(instance)
         if self._siblings is not None and isinstance(instance.store, Store):
             self._siblings.note_start(instance.store.membership.start)
         served, self._served = self._served, None
         if served is not None:
             served.set_result(None)
+
+    def _attach(self, instance: Instance) -> None:
+        instance.interrupt_session = self.interrupt_session
+        instance.neighbours = lambda: self.instances
+
+    @property
+    def ready(self) -> bool:
+        """Whether new clients should come here."""
+        return self.serves and not self.stopping
 
     @property
     def serves(self) -> bool:
@@ -154,9 +175,7 @@ class Sessions:
         self,
         instance: Instance,
         role: Role | None,
-        user: str,
-        database: str,
-        host: str,
+        attempt: Attempt,
         given: Mapping[str, str],
         secret: bytes = b"",
     ) -> Session:
@@ -164,6 +183,7 @@ class Sessions:
 
         Raises DatabaseError when there can be none.
         """
+        origin, user, database = attempt
         if not any(instance is one for one in self.instances):
             raise TransactionError("this node has ceased to serve", "57P01", hint="Connect again.")
         if role is None or not role.login:
@@ -178,14 +198,18 @@ class Sessions:
         if access is not None and "c" not in rights_of(access.catalog.database, access.roles):
             detail = "User does not have CONNECT privilege."
             raise QueryError(f'permission denied for database "{database}"', "42501", detail=detail)
-        elsewhere = 0 if self._siblings is None else self._siblings.other_sessions()
-        if elsewhere + sum(len(one.sessions) for one in self.instances) >= self.config.sql.max_connections:
-            self.telemetry.connections_refused_total += 1
-            raise NetworkError("sorry, too many clients already", "53300")
+        self._check_room(role)
         if 0 <= role.connection_limit <= self._sessions_of(user) and not role.superuser:
             raise NetworkError(f'too many connections for role "{user}"', "53300")
         own = session_defaults(found, role)
-        defaults = self._defaults(instance, role, own)
+        inherited = defaults_of(self.live)
+        chosen = {
+            "session_authorization": role.name,
+            "is_superuser": "on" if role.superuser else "off",
+            **{name.lower(): value for name, value in usable(own).items() if name.lower() not in IDENTITY},
+            **(_STANDBY if instance.reads_past else {}),
+        }
+        defaults = inherited | chosen
         given = {name.lower(): value for name, value in given.items()}
         as_role = given.pop(ROLE, own.get(ROLE, NO_ROLE))
         settings = Settings(defaults)
@@ -193,8 +217,9 @@ class Sessions:
             settings.set(name, value)
         settings.end_transaction(committed=True)
         settings = Settings(dict(defaults, **{name: settings.show(name) for name in given}))
-        instance.interrupt_session = self.interrupt_session
-        session = Session(instance, user=user, database=database, secret=secret, client=host, settings=settings)
+        settings.inherited, settings.chosen = inherited, frozenset((*chosen, *given))
+        self._attach(instance)
+        session = Session(instance, user=user, database=database, secret=secret, origin=origin, settings=settings)
         if as_role != NO_ROLE:
             _become(session, as_role)
         return session
@@ -218,19 +243,17 @@ class Sessions:
     def _sessions_of(self, user: str) -> int:
         return sum(session.user == user for one in self.instances for session in one.sessions.values())
 
-    def _defaults(self, instance: Instance, role: Role, own: Mapping[str, str]) -> dict[str, str]:
-        """The values that a session starts with; `own`: those of its role and database."""
-        timeout_ms = round(self.config.sql.query_timeout_sec * 1000)
-        return {
-            "statement_timeout": normalized("statement_timeout", f"{timeout_ms}ms"),
-            "max_connections": str(self.config.sql.max_connections),
-            "session_authorization": role.name,
-            "is_superuser": "on" if role.superuser else "off",
-            "ssl": "on" if self.config.security.tls_certificate else "off",
-            "shardforge.consistency_level": self.config.replication.consistency_level,
-            **{name: value for name, value in usable(own).items() if name.lower() not in IDENTITY},
-            **(_STANDBY if instance.reads_past else {}),
-        }
+    def _check_room(self, role: Role) -> None:
+        """Raises 53300 at max_connections. A few superusers get in beyond it, so that they can end other sessions."""
+        limits = self.config.sql
+        sessions = [session for one in self.instances for session in one.sessions.values()]
+        elsewhere = 0 if self._siblings is None else self._siblings.other_sessions()
+        if elsewhere + len(sessions) < limits.max_connections:
+            return
+        superusers = sum(session.settings.show("is_superuser") == "on" for session in sessions)
+        if not role.superuser or superusers >= min(limits.superuser_reserved_connections, limits.max_connections):
+            self.telemetry.connections_refused_total += 1
+            raise NetworkError("sorry, too many clients already", "53300")
 
     async def login_key(self, instance: Instance) -> bytes:
         """The cluster's key for what clients are shown of passwords."""

@@ -1,53 +1,66 @@
-"""The metrics and the log of statements, whichever protocol they came by."""
+"""The metrics, the figures and the log of statements, whichever protocol they came by."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
-from shardforge.config import Config
 from shardforge.errors import DatabaseError, Reaction
 from shardforge.ports import Clock
 from shardforge.server.redaction import redacted
+from shardforge.server.statement_texts import counted_as
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
+from shardforge.statement_figures import Identity, Tally
 from shardforge.telemetry import Telemetry
+
+_DEFINING: Final = (
+    *("create", "alter", "drop", "grant", "rename", "comment", "define", "reassign", "refresh", "cluster"),
+    *("indexstmt", "viewstmt", "rulestmt", "compositetypestmt", "selectstmt"),
+)
+"""The beginnings of the kinds that log_statement calls ddl. A "selectstmt" is SELECT INTO."""
+_MODIFYING: Final = ("insert", "update", "delete", "merge", "truncate")
 
 error_log = logging.getLogger("shardforge.error")
 query_log = logging.getLogger("shardforge.query")
 
 
 class StatementLog:
-    """Metrics, spans, slow statements and errors. Constants never get into them."""
+    """Metrics, spans, statements and errors. Constants never get into them."""
 
-    def __init__(self, config: Config, telemetry: Telemetry, clock: Clock) -> None:
+    def __init__(self, telemetry: Telemetry, clock: Clock) -> None:
         self.telemetry = telemetry
         self.record_span: Callable[[str, str, int, int, str], None] | None = None
         """Set when tracing is on: (kind, statement without its constants, start and end in nanoseconds since 1970,
         SQLSTATE if it failed)."""
         self._clock = clock
-        self._slow_seconds = config.sql.slow_statement_ms / 1000
 
-    def done(self, session: Session, kind: str, seconds: float) -> None:
-        """Count a statement, and write down a slow one."""
+    def done(self, session: Session, prepared: Prepared, seconds: float, tag: str) -> None:
+        """Count a statement, and write it down if it is slow or log_statement asks for it."""
+        kind, settings = prepared.kind, session.settings
         self.telemetry.statement_done(kind, seconds)
+        tally = (prepared if prepared.origin is None else prepared.origin).tally
+        if tally is None or tally.dropped or tally.user != settings.user:
+            tally = self._tally(session, prepared)
+        tally.count(seconds, tag)
         if self.record_span is not None:
             end_ns = self._clock.wall_us() * 1000
             self.record_span(kind, redacted(session.query), end_ns - int(seconds * 1e9), end_ns, "")
-        if 0 <= self._slow_seconds <= seconds:
-            query_log.info(
-                "slow statement",
-                extra={
-                    "fields": {
-                        "user": session.user,
-                        "database": session.database,
-                        "process": session.process_id,
-                        "milliseconds": round(seconds * 1000, 3),
-                        "kind": kind,
-                        "statement": redacted(session.query),
-                    }
-                },
-            )
+        slow = seconds >= settings.slow_seconds
+        if slow or (settings.logs_statements and _is_logged(session, _executed(session, prepared))):
+            took = {"milliseconds": round(seconds * 1000, 3)}
+            _write("slow statement" if slow else "statement", session, kind, prepared.text, took)
+
+    def _tally(self, session: Session, prepared: Prepared) -> Tally:
+        settings, counted = session.settings, _executed(session, prepared)
+        query_id, text = counted_as(counted.text, planned=counted.executable is not None)
+        identity = Identity(settings.user, session.database, query_id)
+        tally = self.telemetry.statements.tally(identity, text, settings.search_path)
+        if counted is prepared:
+            (prepared if prepared.origin is None else prepared.origin).tally = tally
+        return tally
 
     def failed(self, session: Session, kind: str, error: DatabaseError) -> None:
         """Count a statement that failed, and write down why."""
@@ -55,11 +68,13 @@ class StatementLog:
         if self.record_span is not None:
             end_ns = self._clock.wall_us() * 1000
             self.record_span(kind, redacted(session.query), session.statement_us * 1000, end_ns, error.sqlstate)
+        if session.settings.logs_statements and _is_logged_kind(session, kind):
+            _write("statement", session, kind, session.query, {"sqlstate": error.sqlstate})
         self.error(error, session)
 
     def error(self, error: DatabaseError, who: Any) -> None:
         """Write an error down with the words that the client gets. `who`: a session, or what is known of a client."""
-        severe = error.reaction is Reaction.INTERNAL
+        severe, origin = error.reaction is Reaction.INTERNAL, getattr(who, "origin", None)
         error_log.log(
             logging.ERROR if severe else logging.WARNING,
             str(error),
@@ -71,7 +86,38 @@ class StatementLog:
                     "hint": error.hint,
                     "user": getattr(who, "user", ""),
                     "database": getattr(who, "database", ""),
+                    "client": "" if origin is None else origin.host,
                     "statement": redacted(getattr(who, "query", "")),
                 }
             },
         )
+
+
+def _executed(session: Session, prepared: Prepared) -> Prepared:
+    """The statement that an EXECUTE runs; any other itself."""
+    if prepared.kind != "executestmt":
+        return prepared
+    return session.prepared.get(prepared.node["ExecuteStmt"]["name"], prepared)
+
+
+def _is_logged_kind(session: Session, kind: str) -> bool:
+    level = session.settings.show("log_statement")
+    return level == "all" or kind.startswith(_DEFINING) or (level == "mod" and kind.startswith(_MODIFYING))
+
+
+def _is_logged(session: Session, prepared: Prepared) -> bool:
+    writes = any(use.mode is TableLockMode.ROW_EXCLUSIVE for use in prepared.locks)
+    loads = bool(prepared.node.get("CopyStmt", {}).get("is_from"))
+    return _is_logged_kind(session, "insert" if writes or loads else prepared.kind)
+
+
+def _write(event: str, session: Session, kind: str, text: str, more: dict[str, Any]) -> None:
+    fields = {
+        "user": session.user,
+        "database": session.database,
+        "client": session.origin.host,
+        "process": session.process_id,
+        "kind": kind,
+        "statement": redacted(text),
+    }
+    query_log.info(event, extra={"fields": fields | more})

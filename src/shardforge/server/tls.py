@@ -1,17 +1,29 @@
-"""The server's certificate: the context for clients' TLS, and what their proof of a password may be bound to."""
+"""A node's certificates: its contexts for clients and for other nodes, and what is wrong with them.
+
+Between nodes TLS is mutual: each proves with its certificate, signed by the nodes' own authority, that it is one.
+"""
 
 from __future__ import annotations
 
 import hashlib
+import re
 import ssl
+from collections.abc import Mapping
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from asn1crypto.x509 import Certificate
 
-from shardforge.config import Config
+from shardforge.config import SecurityConfig
 from shardforge.errors import NetworkError
 from shardforge.server.listener import ALPN
+
+PeerContexts = tuple[ssl.SSLContext, ssl.SSLContext]
+"""For accepting, and for dialling."""
+
+_PEM: Final = re.compile(rf"{ssl.PEM_HEADER}.*?{ssl.PEM_FOOTER}", re.DOTALL)
+_FLIGHTS: Final = 3
 
 
 class ServerTls(NamedTuple):
@@ -22,25 +34,113 @@ class ServerTls(NamedTuple):
     """The value that channel binding compares; empty: clients cannot bind."""
 
 
-def server_tls(config: Config) -> ServerTls | None:
-    """The configured TLS, if there is one. Raises NetworkError when the files cannot be used."""
-    security = config.security
+class Certificates(NamedTuple):
+    """What the configured files held at one moment."""
+
+    clients: ServerTls | None = None
+    peers: PeerContexts | None = None
+    expiries: Mapping[str, datetime] = {}
+    """By the key that names the file."""
+
+    def problem(self, now_us: int, host: str | None = None) -> str:
+        """Why others will refuse this node, which they dial at `host`; "" if they will not."""
+        for key, end in self.expiries.items():
+            if end <= datetime.fromtimestamp(now_us / 1e6, UTC):
+                return f"security.{key} has expired on {end:%Y-%m-%d %H:%M} UTC"
+        why = "" if self.peers is None else _own_verdict(self.peers, host)
+        return why and f"security.tls_certificate is not valid between nodes: {why}"
+
+
+def read_certificates(security: SecurityConfig) -> Certificates:
+    """The configured TLS. Raises NetworkError F0000 when the files cannot be used."""
     if not security.tls_certificate:
-        return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        return Certificates()
+    files = {key: getattr(security, key) for key in ("tls_certificate", "tls_ca", "tls_client_ca")}
+    chains = {key: _chain(key, file) for key, file in files.items() if file}
+    if not set(chains.get("tls_ca", ())).isdisjoint(chains.get("tls_client_ca", ())):
+        why = "with a certificate of that authority, a client could speak as a node"
+        raise NetworkError(f"security.tls_client_ca must be another authority than security.tls_ca: {why}", "F0000")
+    context = _context(ssl.PROTOCOL_TLS_SERVER, security, security.tls_client_ca, ssl.CERT_OPTIONAL)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(list(ALPN))
+    expiries = {
+        # A file has several authorities while one replaces the other.
+        key: (min if key == "tls_certificate" else max)(Certificate.load(one).not_valid_after for one in chain)
+        for key, chain in chains.items()
+    }
+    return Certificates(ServerTls(context, binding_of(chains["tls_certificate"][0])), peer_contexts(security), expiries)
+
+
+def web_context(security: SecurityConfig) -> ssl.SSLContext | None:
+    """The context for browsers, which would ask their users for a certificate if one were optional."""
+    return _context(ssl.PROTOCOL_TLS_SERVER, security) if security.tls_certificate else None
+
+
+def peer_contexts(security: SecurityConfig) -> PeerContexts | None:
+    """None without security.tls_ca. Raises NetworkError F0000."""
+    if not security.tls_ca:
+        return None
+    accepting = _context(ssl.PROTOCOL_TLS_SERVER, security, security.tls_ca)
+    dialling = _context(ssl.PROTOCOL_TLS_CLIENT, security, security.tls_ca)
+    accepting.minimum_version = dialling.minimum_version = ssl.TLSVersion.TLSv1_3
+    return accepting, dialling
+
+
+def _context(
+    protocol: int, security: SecurityConfig, authority: str = "", mode: ssl.VerifyMode = ssl.CERT_REQUIRED
+) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
     try:
-        context.load_cert_chain(Path(security.tls_certificate), Path(security.tls_key))
-    except (OSError, ssl.SSLError) as error:
-        raise NetworkError(
-            f"security.tls_certificate = {security.tls_certificate!r}, security.tls_key = {security.tls_key!r}: "
-            f"cannot be used: {error}",
-            "F0000",
-        ) from error
-    chain = Path(security.tls_certificate).read_text(encoding="ascii", errors="replace")
-    first = chain[chain.index(ssl.PEM_HEADER) : chain.index(ssl.PEM_FOOTER) + len(ssl.PEM_FOOTER)]
-    return ServerTls(context, binding_of(ssl.PEM_cert_to_DER_cert(first)))
+        context.load_cert_chain(security.tls_certificate, security.tls_key, password=b"")  # never a prompt
+    except OSError as error:
+        files = f"security.tls_certificate = {security.tls_certificate!r}, security.tls_key = {security.tls_key!r}"
+        raise NetworkError(f"{files}: cannot be used: {error}", "F0000") from error
+    if authority:
+        try:
+            context.load_verify_locations(authority)
+        except OSError as error:
+            raise NetworkError(f"the authority in {authority!r} cannot be used: {error}", "F0000") from error
+        context.verify_mode = mode
+    return context
+
+
+def _chain(key: str, file: str) -> list[bytes]:
+    try:
+        text = Path(file).read_text(encoding="ascii", errors="replace")
+        chain = [ssl.PEM_cert_to_DER_cert(one) for one in _PEM.findall(text)]
+    except (OSError, ValueError) as error:
+        raise NetworkError(f"security.{key} = {file!r}: cannot be used: {error}", "F0000") from error
+    if not chain:
+        raise NetworkError(f"security.{key} = {file!r}: cannot be used: it holds no certificate", "F0000")
+    return chain
+
+
+def _own_verdict(contexts: PeerContexts, host: str | None) -> str:
+    """Shake hands with ourselves in memory. The other side only closes the connection, and cannot tell us why."""
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    accepting, dialling = contexts
+    dialling.check_hostname = host is not None
+    try:
+        ends = dialling.wrap_bio(back, there, server_hostname=host), accepting.wrap_bio(there, back, server_side=True)
+        for end in ends * _FLIGHTS:
+            try:
+                end.do_handshake()
+            except ssl.SSLWantReadError:
+                continue
+    except ssl.SSLError as error:
+        return tls_failure(error)
+    finally:
+        dialling.check_hostname = True
+    return ""
+
+
+def tls_failure(error: OSError) -> str:
+    """Why a handshake has failed, in words."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"the certificate is refused: {error.verify_message.rstrip('.')}"
+    if isinstance(error, ssl.SSLError) and error.reason:
+        return error.reason.lower().replace("_", " ")
+    return error.strerror or str(error) or "the other side has closed the connection, and may refuse our certificate"
 
 
 def binding_of(certificate: bytes) -> bytes:

@@ -482,6 +482,8 @@ class Host:
             if replica is not None and message.sender == sender:
                 try:
                     replica.step(message)
+                except DamageError as damage:
+                    replica.fail(damage)
                 except Exception as error:
                     log.exception("shard %d: a message of node %d", shard, sender)
                     replica.fail(error)  # it alone: the others go on, and so does the connection

@@ -32,6 +32,7 @@ from shardforge.shard.machine import Opened, StateMachine
 from shardforge.shard.snapshot.staging import SnapshotStager
 from shardforge.shard.surroundings import Surroundings
 from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
 
 _log = logging.getLogger("shardforge.shard")
 
@@ -172,6 +173,11 @@ class GroupMember(StateMachine, ABC):
             # It has no state yet. It may have been a voter, removed and made again: a member of old that missed the
             # removal must not win by its vote. Who is to vote was brought up to date before.
             return
+        if message.kind is MessageKind.HEARTBEAT and message.term >= self.term and 0 < self.last_index < message.commit:
+            # A leader calls only that committed which this replica has acknowledged.
+            raise DamageError(
+                f"its log ends at entry {self.last_index}, but it had entry {message.commit}: the disk is an old copy"
+            )
         self._node.at(self._now_us()).step(message)
         self._send_now()
         if self._node.has_ready():

@@ -16,6 +16,7 @@ from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
+from shardforge.config.live import LiveConfig
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
@@ -153,7 +154,7 @@ class SimNode:
         self.on_key()
 
     def _new_sessions(self) -> SimSessions:
-        return SimSessions(Sessions(self._config, Telemetry(), self.clock))
+        return SimSessions(Sessions(LiveConfig(self._config), Telemetry(), self.clock))
 
     # ---- what clients see ------------------------------------------------------------------------
 
@@ -257,13 +258,13 @@ class SimNode:
         )
         self._peering = NodeAgent(services, None, network, blocking, self.clock, lambda: self._everyone[self.id])
         self.serving = TermRunner(
-            self._config,
+            self.sessions.connected.live,
             services,
             self._peering,
             self.sessions,
             self.clock,
             blocking,
-            Telemetry(),
+            self.sessions.connected.telemetry,
             random.Random(world.random.getrandbits(64)),
             self._settings,
             Founders(self._everyone, self._observers),

@@ -9,6 +9,7 @@
                       /metadata.toml       id, span, epoch, replicas, which data folder counts, format version
       logs/
       damaged/                             what is left of damaged replicas; see `aside`
+      former/                              an old copy of the directory that was given up
       reserve                              room for deletes on a full disk; see `space`
 
 Each .toml ends with a checksum of what is before it, and has a copy beside it (`.copy`) that takes its place when it is
@@ -43,7 +44,7 @@ FORMAT_VERSION: Final = 3
 """The newest that is known. In format 3, logs hold roll calls and rosters.
 From format 2 on, metadata.toml names the engine's folder, and logs tell where a write began. A
 shard gets it when it is opened; cluster.toml and node.toml are as in format 1."""
-_OURS: Final = frozenset(("cluster", "shards", "logs", "lost+found"))
+_OURS: Final = frozenset(("cluster", "shards", "logs", "former", "lost+found"))
 _LEFTOVERS: Final = (".draft", ".removed")
 _COPY: Final = ".copy"
 _CHECKSUM: Final = b"checksum = "
@@ -283,6 +284,19 @@ class DataDirectory:
         node, name, cluster_id = self.own_ids[0], self.identity.name, str(uuid.uuid4())
         self.write_own_ids(node, cluster_id)
         self.write_identity(ClusterIdentity(cluster_id, name, (node,)))
+
+    def retire(self) -> Path:
+        """Move everything but the logs into a folder that nothing reads; which folder. The directory is then new."""
+        kept = self.path / "former" / uuid.uuid4().hex[:8]
+        try:
+            _make_folder(self._files, kept)
+            entries = [entry for entry in self.path.iterdir() if entry.name not in ("logs", "former", "lost+found")]
+            for entry in sorted(entries, key=lambda entry: entry.name == "cluster"):  # a crash leaves the identity
+                self._files.rename(entry, kept / entry.name)
+            self._files.sync_folder(self.path)
+        except OSError as error:
+            raise failure(error, f'put data directory "{self.path}" aside') from error
+        return kept
 
     def write_identity(self, identity: ClusterIdentity) -> None:
         """Replace cluster.toml."""

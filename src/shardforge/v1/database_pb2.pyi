@@ -262,6 +262,20 @@ class LeaveClusterResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class OperateRequest(_message.Message):
+    __slots__ = ("method", "body")
+    METHOD_FIELD_NUMBER: _ClassVar[int]
+    BODY_FIELD_NUMBER: _ClassVar[int]
+    method: str
+    body: bytes
+    def __init__(self, method: _Optional[str] = ..., body: _Optional[bytes] = ...) -> None: ...
+
+class OperateResponse(_message.Message):
+    __slots__ = ("body",)
+    BODY_FIELD_NUMBER: _ClassVar[int]
+    body: bytes
+    def __init__(self, body: _Optional[bytes] = ...) -> None: ...
+
 class CreateBackupRequest(_message.Message):
     __slots__ = ("destination", "full", "key")
     DESTINATION_FIELD_NUMBER: _ClassVar[int]

@@ -64,6 +64,11 @@ class DatabaseServiceStub:
                 request_serializer=shardforge_dot_v1_dot_database__pb2.LeaveClusterRequest.SerializeToString,
                 response_deserializer=shardforge_dot_v1_dot_database__pb2.LeaveClusterResponse.FromString,
                 _registered_method=True)
+        self.Operate = channel.unary_unary(
+                '/shardforge.v1.DatabaseService/Operate',
+                request_serializer=shardforge_dot_v1_dot_database__pb2.OperateRequest.SerializeToString,
+                response_deserializer=shardforge_dot_v1_dot_database__pb2.OperateResponse.FromString,
+                _registered_method=True)
         self.CreateBackup = channel.unary_unary(
                 '/shardforge.v1.DatabaseService/CreateBackup',
                 request_serializer=shardforge_dot_v1_dot_database__pb2.CreateBackupRequest.SerializeToString,
@@ -156,6 +161,13 @@ class DatabaseServiceServicer:
 
     def LeaveCluster(self, request, context):
         """Has a node drained and leave; it has left once the status does not list it any more. For superusers.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Operate(self, request, context):
+        """Carries a request of `shardforge cluster` or `shardforge shard` of the same release. For superusers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -266,6 +278,11 @@ def add_DatabaseServiceServicer_to_server(servicer, server):
                     servicer.LeaveCluster,
                     request_deserializer=shardforge_dot_v1_dot_database__pb2.LeaveClusterRequest.FromString,
                     response_serializer=shardforge_dot_v1_dot_database__pb2.LeaveClusterResponse.SerializeToString,
+            ),
+            'Operate': grpc.unary_unary_rpc_method_handler(
+                    servicer.Operate,
+                    request_deserializer=shardforge_dot_v1_dot_database__pb2.OperateRequest.FromString,
+                    response_serializer=shardforge_dot_v1_dot_database__pb2.OperateResponse.SerializeToString,
             ),
             'CreateBackup': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateBackup,
@@ -480,6 +497,33 @@ class DatabaseService:
             '/shardforge.v1.DatabaseService/LeaveCluster',
             shardforge_dot_v1_dot_database__pb2.LeaveClusterRequest.SerializeToString,
             shardforge_dot_v1_dot_database__pb2.LeaveClusterResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Operate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shardforge.v1.DatabaseService/Operate',
+            shardforge_dot_v1_dot_database__pb2.OperateRequest.SerializeToString,
+            shardforge_dot_v1_dot_database__pb2.OperateResponse.FromString,
             options,
             channel_credentials,
             insecure,

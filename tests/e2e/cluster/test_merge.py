@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from shardforge.cli.cluster import ask_node
+from shardforge.cli.remote import Remote
 from shardforge.errors import DatabaseError
 from tests.e2e.cluster.test_split import Writer, make_tables, shards_of
 from tests.e2e.clusters import ClusterProcesses
@@ -88,7 +88,7 @@ def _ask(cluster: ClusterProcesses, serving: int, method: str, body: object) -> 
     """What `shardforge shard split` and `merge` do; the node that is asked may die before it answers."""
     node = cluster.nodes[serving]
     with suppress(DatabaseError):
-        return msgspec.msgpack.decode(ask_node(f"{node.host}:{node.port}", method, msgspec.msgpack.encode(body)))
+        return msgspec.msgpack.decode(Remote(f"{node.host}:{node.port}").ask(method, msgspec.msgpack.encode(body)))
     return None
 
 

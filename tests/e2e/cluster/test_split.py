@@ -13,7 +13,7 @@ import msgspec
 import psycopg
 import pytest
 
-from shardforge.cli.cluster import ask_node
+from shardforge.cli.remote import Remote
 from shardforge.errors import DatabaseError
 from tests.e2e.clusters import ClusterProcesses
 
@@ -141,7 +141,7 @@ def _ask_for_split(cluster: ClusterProcesses, serving: int, shard: int) -> None:
     """What `shardforge shard split` does; the node that is asked may die before it answers."""
     node = cluster.nodes[serving]
     with suppress(DatabaseError):
-        ask_node(f"{node.host}:{node.port}", "shard.split", msgspec.msgpack.encode((shard, b"")))
+        Remote(f"{node.host}:{node.port}").ask("shard.split", msgspec.msgpack.encode((shard, b"")))
 
 
 @pytest.mark.parametrize("delay", [SLOW(0.0), 0.03, SLOW(0.12)])

@@ -5,9 +5,6 @@ from __future__ import annotations
 import datetime as dt
 import ipaddress
 import json
-import os
-import subprocess
-import sys
 import threading
 import urllib.request
 from pathlib import Path
@@ -21,20 +18,10 @@ from cryptography.x509.oid import NameOID
 
 from shardforge import __version__
 from shardforge.telemetry import COMPILED
+from tests.e2e.commands import command
 from tests.e2e.servers import ServerProcess, free_port
 
 pytestmark = pytest.mark.e2e
-
-
-def command(*arguments: str, settings: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "shardforge", *arguments],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-        env={**os.environ, **(settings or {})},
-    )
 
 
 def test_version_and_configuration_commands(tmp_path: Path) -> None:

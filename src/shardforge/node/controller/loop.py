@@ -28,14 +28,18 @@ from shardforge.cluster.members import (
     admit,
     decommissioned,
     drained,
+    former_selves,
     further,
+    machines_ever,
     present,
     superseded,
+    taken_out,
 )
 from shardforge.cluster.placement import View
 from shardforge.cluster.plan import History, Settings, plan_of
 from shardforge.cluster.usage import Usage
 from shardforge.config import Config
+from shardforge.config.live import LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.agent import REPORT, NodeAgent
@@ -82,7 +86,7 @@ class ClusterController:
 
     def __init__(
         self,
-        config: Config,
+        live: LiveConfig,
         peering: NodeAgent,
         store: Store,
         clock: Clock,
@@ -91,11 +95,12 @@ class ClusterController:
         give_way: Callable[[NodeId], None],
     ) -> None:
         host, term = store.host, ControllerTerm(store, clock)
+        self._live = live
         self.history = History(settings.rest_seconds)
         self.map = ShardMap(term, store.access, clock, leaders, self._leader_of)
         self.moves = ShardMoves(self, host.node, leaders)
-        self.splitting = ShardSplitter(self, clock, config.sharding)
-        self.merging = ShardMerger(self, clock, config.sharding)
+        self.splitting = ShardSplitter(self, clock)
+        self.merging = ShardMerger(self, clock)
         self._replacer = ReplicaReplacer(self, leaders)
         self._keeper = ReplicaKeeper(peering.calls, leaders, self.event)
         self.members: list[Member] = []
@@ -106,9 +111,7 @@ class ClusterController:
         self._rows = MemberRows(term)
         self._authority = store.services.authority
         self._clock = clock
-        self._factor = config.replication.factor
-        small = min(settings.balance.small_bytes, config.sharding.max_shard_size // 8)
-        self.settings = settings._replace(balance=settings.balance._replace(small_bytes=small))
+        self._settings = settings
         self._balanced_at = self._asked_at = self._stepped_at = -math.inf
         self._watched: set[NodeId] = set()
         """The nodes whose next report a move or transfer waits for."""
@@ -116,7 +119,7 @@ class ClusterController:
         self.began = self.now()
         self.health = Health()
         self.usage = Usage(self.began)
-        down_after = config.replication.down_after_sec
+        down_after = live.now.replication.down_after_sec
         self.liveness = Liveness(host.node, self.began, silent_after=SILENT_SECONDS, down_after=down_after)
         self._unheard: set[NodeId] = set()
         """The nodes that did not answer the last time."""
@@ -128,6 +131,22 @@ class ClusterController:
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
         self._changed = asyncio.Event()
         host.listen(self._on_change)
+
+    @property
+    def config(self) -> Config:
+        """The configuration that is in force now."""
+        return self._live.now
+
+    @property
+    def _factor(self) -> int:
+        return self.config.replication.factor
+
+    @property
+    def settings(self) -> Settings:
+        """The bounds of what is moved."""
+        balance = self._settings.balance
+        small = min(balance.small_bytes, self.config.sharding.max_shard_size // 8)
+        return self._settings._replace(balance=balance._replace(small_bytes=small))
 
     def event(self, text: str) -> None:
         """Note what happened to the cluster."""
@@ -196,7 +215,8 @@ class ClusterController:
         observers = [member.id for member in present(self.members) if member.observer]
         version = max(self._clock.wall_us(), self._peering.book.version + 1)
         machines = {member.id: member.machine for member in present(self.members) if member.machine}
-        self._peering.learn(AddressBook(version, self._host.node, nodes, observers, self._term, machines))
+        ever = machines_ever(self.members)
+        self._peering.learn(AddressBook(version, self._host.node, nodes, observers, self._term, machines, ever))
         self._ask_all()  # at once, because leaders answer a newcomer only when they have its address
         await self._peering.keep()
         self._changed.set()
@@ -212,8 +232,9 @@ class ClusterController:
         locality: str = "",
         machine: NodeId | None = None,
         process: int = 1,
+        reached: bool = False,
     ) -> Member:
-        """Make a node a member. Raises StorageError F0000."""
+        """Make a node a member. `reached`: it was found at its address. Raises StorageError F0000."""
         async with self._changing:
             now_us = self._clock.wall_us()
             member = admit(
@@ -229,8 +250,14 @@ class ClusterController:
                 process=process,
             )
             gone = superseded(self.members, member)
-            await self._put(member, *(replace(one, state=DRAINING) for one in gone))
+            former = former_selves(self.members, member) if reached else []
+            forgotten = [row for one in former for row in taken_out(self.members, one)]
+            # A node that listens at every address may have learned its own from the newcomer's.
+            own = [replace(one, address=self._peering.address()) for one in self.members if one.id == self._host.node]
+            await self._put(*own, member, *forgotten, *(replace(one, state=DRAINING) for one in gone))
         self.event(f"node {member.id} joined at {address}")
+        for one in former:
+            self.event(f"node {one.id} is decommissioned, because node {member.id} has taken its address")
         return member
 
     async def drain(self, node: NodeId) -> None:
@@ -248,8 +275,7 @@ class ClusterController:
         self.event(f"node {node} is decommissioned")
 
     async def _take_out(self, member: Member) -> None:
-        """A machine's further processes leave with the first one."""
-        await self._put(member, *(replace(one, state=DRAINING) for one in further(self.members, member.id)))
+        await self._put(*taken_out(self.members, member))
 
     # ---- how they are ----------------------------------------------------------------------------
 
@@ -396,6 +422,7 @@ class ClusterController:
 
     async def _round(self) -> None:
         now, told, shards = self.now(), self._told(), self.map.shards
+        self.liveness.down_after = self.config.replication.down_after_sec
         self.liveness.listen(now)
         sights = {sight.descriptor.id: sight for sight in overview(shards, told, self.usage, self.health.problems)}
         whole = self.map.whole and len(sights) == len(shards)

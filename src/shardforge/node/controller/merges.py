@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from shardforge.cluster.merging import Limits, small_neighbours
 from shardforge.cluster.work import fair_load
-from shardforge.config import ShardingConfig
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
 from shardforge.node.controller.shard_map import MERGED_BYTES_MAX
@@ -31,10 +30,9 @@ Neighbours = tuple[ShardId, int, ShardId, int]
 class ShardMerger:
     """Merges small neighbouring shards, one pair at a time."""
 
-    def __init__(self, controller: ClusterController, clock: Clock, config: ShardingConfig) -> None:
+    def __init__(self, controller: ClusterController, clock: Clock) -> None:
         self._controller = controller
         self._clock = clock
-        self._config = config
         self._small_since: dict[Neighbours, float] = {}
 
     async def merge(self, left: ShardId) -> ShardId:
@@ -58,7 +56,7 @@ class ShardMerger:
 
     def due(self) -> ShardId | None:
         """The left one of two neighbours that have been small for long enough. If they stay two, they wait again."""
-        controller, config = self._controller, self._config
+        controller, config = self._controller, self._controller.config.sharding
         known, now = controller.map.shards, controller.now()
         if not config.merge_after_sec or len(known) - 1 <= config.initial_shard_count:
             self._small_since.clear()

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from shardforge.cluster.placement import ShardState
 from shardforge.cluster.work import overloaded
-from shardforge.config import ShardingConfig
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, ShardId
 from shardforge.node.controller.overview import ShardSight
@@ -43,11 +42,10 @@ log = logging.getLogger("shardforge.cluster")
 class ShardSplitter:
     """Splits large and busy shards, one at a time."""
 
-    def __init__(self, controller: ClusterController, clock: Clock, config: ShardingConfig) -> None:
+    def __init__(self, controller: ClusterController, clock: Clock) -> None:
         self._controller = controller
         self._map = controller.map
         self._clock = clock
-        self._config = config
         self._busy: dict[ShardId, int] = {}
         """The number of rounds for which each shard has been overloaded."""
         self._rests: dict[ShardId, float] = {}
@@ -79,12 +77,17 @@ class ShardSplitter:
 
     def _too_large(self, sight: ShardSight) -> bool:
         shard, size = sight.state.id, sight.state.size_bytes
-        if shard == META_SHARD or size <= self._config.max_shard_size or sight.tidying or shard in self._rests:
+        if (
+            shard == META_SHARD
+            or size <= self._controller.config.sharding.max_shard_size
+            or sight.tidying
+            or shard in self._rests
+        ):
             return False
         return abs(size - self._futile.get(shard, 0)) >= size * CHANGED_SHARE
 
     def _too_busy(self, shards: Sequence[ShardState]) -> list[ShardState]:
-        found = overloaded(self._controller.view(), shards, self._config.max_shard_load)
+        found = overloaded(self._controller.view(), shards, self._controller.config.sharding.max_shard_load)
         calm = {shard: count - 1 for shard, count in self._busy.items() if count > 1}
         self._busy = calm | {shard.id: self._busy.get(shard.id, 0) + 1 for shard in found}
         looks = BUSY_LOOKS if len(shards) > 2 else FIRST_BUSY_LOOKS
@@ -93,7 +96,7 @@ class ShardSplitter:
 
     async def _by_size(self, shard: ShardState) -> None:
         balance = await self._map.ask(shard.id, SURVEY, shard.id)
-        if balance.total <= self._config.max_shard_size / 2 or not balance.at:
+        if balance.total <= self._controller.config.sharding.max_shard_size / 2 or not balance.at:
             self._futile[shard.id] = shard.size_bytes
             return
         self._futile.pop(shard.id, None)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from shardforge import __version__
 from shardforge.cluster.plan import Settings
-from shardforge.config import Config
+from shardforge.config.live import LiveConfig
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
@@ -40,7 +40,7 @@ class Supervisor:
 
     def __init__(
         self,
-        config: Config,
+        live: LiveConfig,
         peering: NodeAgent,
         store: Store,
         clock: Clock,
@@ -52,7 +52,7 @@ class Supervisor:
         """`settings` bound what is moved; `give_way` hands over the meta shard."""
         self.controller: ClusterController | None = None
         """The controller, from the moment that it knows the members."""
-        self._config = config
+        self._live = live
         self._peering = peering
         self._store = store
         self._clock = clock
@@ -79,7 +79,7 @@ class Supervisor:
 
     async def _govern(self) -> None:
         controller = ClusterController(
-            self._config, self._peering, self._store, self._clock, self._leaders, self._settings, self._give_way
+            self._live, self._peering, self._store, self._clock, self._leaders, self._settings, self._give_way
         )
         # No task group: one that fails while it is cancelled loses the cancellation (CPython 3.11).
         tasks = [asyncio.create_task(self._begin(controller))]

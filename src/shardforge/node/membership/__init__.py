@@ -1,8 +1,9 @@
 """This package gives a node its identity, lets it join a cluster, and keeps its address known there.
 
-At start, `identity` reads the node's identity from the data directory, or gets a new one. A new node asks any member to
-admit it (`join`), and that member passes the request to the controller (`admission`), which writes the member's row
-in the meta shard (`rows`). `address` announces a node that has moved, and finds out when it has left.
+At start, `identity` reads the node's identity from the data directory. If there is none, `arrival` looks for a cluster
+(`discovery`), or founds one. A new node asks any member to admit it (`join`), and that member passes the request to the
+controller (`admission`), which writes the member's row in the meta shard (`rows`). `own_address` is where others reach
+the node. `address` announces a node that has moved, and finds out when it has left.
 
 Invariant: a node has the identity of its data directory, whatever the configuration or the seeds say.
 """

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import msgspec
 from msgspec.structs import replace
@@ -20,6 +20,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
+from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock, Network
 from shardforge.shard.calls import pack, unpack
 
@@ -51,8 +52,10 @@ class AddressAnnouncer:
         network: Network,
         clock: Clock,
         controller: Callable[[], ClusterController | None],
-        address: Callable[[], str],
+        address: OwnAddress,
+        find_members: Callable[[], Awaitable[None]],
     ) -> None:
+        self._find_members = find_members
         self._node = node
         self._address = address
         self._peering = peering
@@ -65,12 +68,15 @@ class AddressAnnouncer:
         """Announce this node whenever there is need; return when it is known to have left."""
         unheard = True
         while True:
+            await self._address.follow(self._peering.book)
             if unheard or self._peering.unasked_seconds > UNASKED_SECONDS:
                 states = await self._announce()
                 unheard = not any(states)
                 if LEFT in states:
                     log.warning("node %d has left the cluster", self._node)
                     return
+                if unheard:
+                    await self._find_members()
             await self._clock.sleep(LOOK_SECONDS)
 
     async def _announce(self) -> list[str]:

@@ -6,21 +6,25 @@ Invariant: a cluster that has a password, or requires TLS, admits only nodes wit
 
 from __future__ import annotations
 
-import ipaddress
 import logging
 from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.cluster.founding import Presence
 from shardforge.config import SecurityConfig
+from shardforge.config.live import LiveConfig
+from shardforge.config.values import is_loopback
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.keyring import Keyring
+from shardforge.node.membership.discovery import WHO
 from shardforge.node.membership.join import JOIN, Admission, JoinRequest
+from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock
-from shardforge.server.peer.network import KEY_HINT
+from shardforge.server.peer.network import KEY_HINT, PeerNetwork
 from shardforge.server.peer.opening import Standing
 from shardforge.shard.calls import NOTHING, Method, pack, unpack
 from shardforge.sql.session.instance import Instance
@@ -39,20 +43,28 @@ class AdmissionService:
     def __init__(
         self,
         identity: NodeIdentity,
-        security: SecurityConfig,
+        live: LiveConfig,
+        network: PeerNetwork,
+        address: OwnAddress,
         peering: NodeAgent,
         keyring: Keyring,
         controller: Callable[[], ClusterController | None],
         instance: Callable[[], Instance | None],
     ) -> None:
         self._identity = identity
-        self._security = security
+        self._live = live
+        self._network = network
+        self._address = address
         self._peering = peering
         self._keyring = keyring
         self._controller = controller
         self._instance = instance
         peering.calls.serve(JOIN, self._admit)
         peering.calls.serve(IS_OPEN, self._is_open)
+
+    @property
+    def _security(self) -> SecurityConfig:
+        return self._live.now.security
 
     async def admit(self, request: JoinRequest) -> Admission:
         """Have the controller admit a node. Raises DatabaseError."""
@@ -70,7 +82,7 @@ class AdmissionService:
 
     async def warn_if_open(self, host: str, clock: Clock) -> None:
         """Warn if this node listens at `host` beyond loopback, and any machine may join."""
-        while not _is_loopback(host):
+        while not is_loopback(host):
             try:
                 if await self._peering.calls.to_serving(IS_OPEN, None):
                     why = "no role has a password yet"
@@ -100,6 +112,9 @@ class AdmissionService:
         if controller is None:
             raise _not_controlling()
         await self._keyring.held()  # a newcomer without the key would lose its connections once the key is required
+        if request.run:
+            await self._dial_back(request)
+        await self._address.locate([request.address])
         member = await controller.admit(
             request.token,
             request.address,
@@ -109,9 +124,25 @@ class AdmissionService:
             locality=request.locality,
             machine=request.machine,
             process=request.process,
+            reached=bool(request.run),
         )
         identity = self._identity
         return Admission(member.id, identity.cluster_id, identity.cluster_name, self._peering.book, self._keyring.key)
+
+    async def _dial_back(self, request: JoinRequest) -> None:
+        """Raises F0000 unless the newcomer is at its address: it would say that it is ready, and never be reached."""
+        try:
+            there = unpack(await self._network.ask(request.address, WHO.name, b"", WHO.seconds, proves=False), Presence)
+            why = "" if there.run == request.run else "another node answers there"
+        except DatabaseError as error:
+            why = error.message
+        if why:
+            log.warning("a node was not let in, as it is not reached at %s: %s", request.address[:200], why)
+            raise NetworkError(
+                f"the cluster does not reach this node at {request.address}: {why}",
+                "F0000",
+                hint="--advertise names the address at which other nodes reach it. Its certificate must name that too.",
+            )
 
 
 def _key_needed(request: JoinRequest) -> NetworkError:
@@ -121,10 +152,3 @@ def _key_needed(request: JoinRequest) -> NetworkError:
 
 def _not_controlling() -> ConsensusError:
     return ConsensusError("this node begins to lead at this moment", hint="Try again.")
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host.split("%")[0]).is_loopback
-    except ValueError:
-        return host == "localhost"

@@ -15,16 +15,17 @@ from pathlib import Path
 from shardforge.adapters import logs
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
-from shardforge.errors import ConsensusError, NetworkError
-from shardforge.ids import NodeId
+from shardforge.errors import ConsensusError, NetworkError, StorageError
+from shardforge.ids import META_SHARD, NodeId
 from shardforge.node.keyring import configured_key
-from shardforge.node.membership.join import JOIN_SECONDS, PAUSE_SECONDS, Admission, join
+from shardforge.node.membership.discovery import JOIN_SECONDS
+from shardforge.node.membership.join import PAUSE_SECONDS, Admission, join
 from shardforge.node.reports import AddressBook
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.storage.damage import DamageError
 from shardforge.storage.layout import DataDirectory, NodeIdentity
 from shardforge.storage.lost_identity import make_identity_anew
-from shardforge.storage.process_folders import number_of
+from shardforge.storage.process_folders import further_folders, number_of
 
 log = logging.getLogger("shardforge.node")
 
@@ -41,7 +42,7 @@ class LocalIdentity:
         self.key = ClusterKey()
         """The cluster key that the node starts with."""
         self._config = config
-        self._machine = machine
+        self.machine = machine
         self._closers: list[Callable[[], None]] = []
 
     @property
@@ -50,48 +51,83 @@ class LocalIdentity:
             return None
         return Path(self._config.cluster.data_directory)
 
-    def open_known(self, *, joins: bool, cluster_id: str) -> NodeIdentity | None:
-        """The identity that the data directory has, or that a new cluster gives it; None: a cluster is to be joined.
-
-        `cluster_id` is that of a new cluster in memory, "" for any. Raises StorageError, ConsensusError.
-        """
-        path = self._path
-        name = self._config.cluster.name
-        made_anew = "" if path is None else make_identity_anew(path, name, self._config.cluster.node_id)
+    def open_known(self) -> NodeIdentity | None:
+        """The identity that the data directory has; None if it is new. Raises StorageError."""
+        path, cluster = self._path, self._config.cluster
+        made_anew = "" if path is None else make_identity_anew(path, cluster.name, cluster.node_id)
         known = None if path is None else DataDirectory.known(path)
         self.key = (None if known is None else _stored_key(path)) or configured_key(self._config.security)
-        if known is None and joins:
+        if path is None or known is None:
             return None
-        if known is None and self._config.cluster.observer:
+        if not cluster.node_id:
+            self.id = NodeId(known.node_id)
+        directory = self._open(path, known.cluster_name, "")
+        if made_anew:
+            directory.repaired.append(made_anew)
+        if cluster.observer and self.id not in directory.identity.observers:
+            log.warning("node %d did not join as an observer: cluster.observer changes nothing", self.id)
+        return directory.node
+
+    def stored_members(self) -> tuple[int, ...]:
+        """The members that the data directory knows of."""
+        return () if self.directory is None else self.directory.identity.members
+
+    def stored_address(self) -> str:
+        """The address that the others last had of this node, or ""."""
+        known = None if self.directory is None else self.directory.identity
+        return "" if known is None else dict(zip(known.members, known.addresses, strict=False)).get(self.id, "")
+
+    def votes_alone(self) -> bool:
+        """Whether the data directory says that this node needs no other to serve."""
+        directory = self.directory
+        if directory is None or META_SHARD not in directory.shard_ids():
+            return directory is not None and directory.node.founder
+        try:
+            return directory.read_metadata(META_SHARD).replicas == (self.id,)
+        except DamageError:
+            return False  # opening the shard tells of it
+
+    def put_aside(self) -> None:
+        """Give up a data directory that is an old copy, and be a new node. Raises StorageError."""
+        directory = self.directory
+        assert directory is not None, "only a disk can be old"
+        why = f'data directory "{directory.path}" is an old copy, and its cluster has gone on without it'
+        if further_folders(directory.path):  # their processes run already
+            raise StorageError(why, "F0000", hint="Empty the directory, and start the node again.")
+        log.error("%s. The node joins anew. The old files are in %s", why, directory.retire())
+        self.close()
+        self.directory, self.id = None, NodeId(self._config.cluster.node_id or 1)
+
+    def found(self, network: PeerNetwork, cluster_id: str = "") -> NodeIdentity:
+        """Be the first node of a cluster; `cluster_id` is that of one in memory. Raises DatabaseError."""
+        path, cluster = self._path, self._config.cluster
+        if cluster.observer:
             raise ConsensusError(
                 "an observer cannot be the first node of a cluster: nobody would vote",
                 "55000",
                 hint="Name a node of the cluster to join, with --join HOST:PORT.",
             )
-        if path is None:
-            return NodeIdentity(self.id, cluster_id or str(uuid.uuid4()), name)
-        if known is not None and not self._config.cluster.node_id:
-            self.id = NodeId(known.node_id)
-        directory = self._open(path, name if known is None else known.cluster_name, "")
-        if made_anew:
-            directory.repaired.append(made_anew)
-        if self._config.cluster.observer and self.id not in directory.identity.observers:
-            log.warning("node %d did not join as an observer: cluster.observer changes nothing", self.id)
-        return directory.node
+        identity = NodeIdentity(self.id, cluster_id or str(uuid.uuid4()), cluster.name)
+        if path is not None:
+            identity = self._open(path, cluster.name, "").node
+        network.node, network.cluster_id = self.id, identity.cluster_id
+        return identity
 
-    async def become_known(self, network: PeerNetwork, seeds: Sequence[str], address: str) -> NodeIdentity:
-        """Join the cluster of the seeds. Raises DatabaseError."""
-        admission = await self._admission(network, seeds, address)
+    async def join(self, network: PeerNetwork, members: Sequence[str], address: str, run: str) -> NodeIdentity:
+        """Join the cluster of these members. Raises DatabaseError."""
+        admission = await self._admission(network, members, address, run)
         self.key = ClusterKey(admission.key.secret or self.key.secret, admission.key.required)
         self.id, self.book = admission.node, admission.book
         network.node, network.cluster_id = admission.node, admission.cluster_id
-        path = self._path
+        path, name = self._path, self._config.cluster.name
         if path is not None:
             self._open(path, admission.cluster_name, admission.cluster_id)
+        if name != admission.cluster_name:
+            log.warning('this node has joined cluster "%s", though cluster.name is "%s"', admission.cluster_name, name)
         return NodeIdentity(admission.node, admission.cluster_id, admission.cluster_name, founder=False)
 
-    async def _admission(self, network: PeerNetwork, seeds: Sequence[str], address: str) -> Admission:
-        cluster, machine = self._config.cluster, self._machine
+    async def _admission(self, network: PeerNetwork, seeds: Sequence[str], address: str, run: str) -> Admission:
+        cluster, machine = self._config.cluster, self.machine
         folder = Path(cluster.data_directory)
         deadline = asyncio.get_running_loop().time() + JOIN_SECONDS
         while True:
@@ -109,6 +145,7 @@ class LocalIdentity:
                     locality=cluster.locality,
                     machine=machine,
                     process=1 if machine is None else number_of(folder),
+                    run=run,
                 )
             except NetworkError as error:
                 # During an upgrade the machine's first process gets its key only after it has started.
@@ -121,7 +158,7 @@ class LocalIdentity:
         directory = DataDirectory.open(path, node_id=self.id, cluster_name=name, joined=joined, key=key)
         self.directory = directory
         self._closers.append(directory.close)
-        name = "" if self._machine is None else f"{path.name}: "
+        name = "" if self.machine is None else f"{path.name}: "
         handlers = logs.open_logs(directory.logs, self._config.monitoring.log_level, name)
         self._closers.append(lambda: logs.close_logs(handlers))
         return directory

@@ -14,13 +14,13 @@ import msgspec
 
 from shardforge import __version__
 from shardforge.cluster.key import ClusterKey
-from shardforge.errors import DatabaseError, NetworkError
+from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
+from shardforge.node.membership import discovery
 from shardforge.node.reports import AddressBook
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.shard.calls import Method, pack, unpack
 
-JOIN_SECONDS = 60.0
 PAUSE_SECONDS = 0.5
 
 
@@ -41,6 +41,8 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
     """Whether its version knows cluster keys."""
     proven: bool = False
     """Whether it has proved the key, or has a certificate. The member that it asks sets this."""
+    run: str = ""
+    """What it answers to `WHO`, by which the controller makes sure that it is at its address."""
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
@@ -68,6 +70,7 @@ async def join(
     locality: str = "",
     machine: NodeId | None = None,
     process: int = 1,
+    run: str = "",
 ) -> Admission:
     """Ask the seeds, one after the other and again, until one admits this node.
 
@@ -75,11 +78,11 @@ async def join(
     """
     token = str(uuid.uuid4())
     request = JoinRequest(
-        token, address, __version__, NodeId(node), observer, locality, machine, process, takes_key=True
+        token, address, __version__, NodeId(node), observer, locality, machine, process, takes_key=True, run=run
     )
     last: DatabaseError | None = None
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + JOIN_SECONDS
+    deadline = loop.time() + discovery.JOIN_SECONDS
     while loop.time() < deadline:
         for seed in seeds:
             try:
@@ -90,8 +93,4 @@ async def join(
                 if error.sqlstate[:2] not in ("08", "57"):
                     raise
         await asyncio.sleep(PAUSE_SECONDS)
-    raise NetworkError(
-        f"no node of the cluster could be asked to let this one join: {last}",
-        "08006",
-        hint="Check the addresses given with --join, and that a majority of the cluster is up.",
-    )
+    raise discovery.nobody_answers(last)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from time import perf_counter
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from shardforge.errors import (
@@ -21,9 +22,10 @@ from shardforge.errors import (
 from shardforge.scheduler import sliced, yielding
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import yield_now
+from shardforge.server.authentication import Attempt
+from shardforge.server.calls import Call
 from shardforge.server.formats import ParameterDecoder, decoded
-from shardforge.server.grpc.access import Client, Credentials
-from shardforge.server.grpc.calls import Call
+from shardforge.server.grpc.access import Credentials
 from shardforge.server.grpc.values import (
     Budget,
     ResultWriter,
@@ -37,6 +39,7 @@ from shardforge.sql.session.cursors import once
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.statements import check_parameter_count
+from shardforge.sql.session.process import Origin
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.transaction.commit_key import COMMITTED_BEFORE, committed_before
@@ -70,7 +73,7 @@ _MODES = {
 class Caller(NamedTuple):
     """A caller that has been authenticated."""
 
-    client: Client
+    origin: Origin
     credentials: Credentials
     role: Role
 
@@ -190,10 +193,10 @@ async def _in_session(
         raise QueryError(f'unrecognized configuration parameter "{name}"', "42704")
 
     async def begin() -> Session:
-        user, host = caller.credentials.user, caller.client.host
+        user = caller.credentials.user
         if instance not in sessions.instances:
             raise TransactionError("another node leads the cluster now", "57P01")
-        session = sessions.begin(instance, caller.role, user, database or user, host, dict(settings))
+        session = sessions.begin(instance, caller.role, Attempt(caller.origin, user, database or user), dict(settings))
         await sessions.admit(session, caller.role)
         return session
 
@@ -251,8 +254,7 @@ class _Run:
         return await self._guarded(sql, lambda: yielding.preemptible(self._whole(sql, values, budget, own=own)))
 
     async def _whole(self, sql: str, values: Sequence[pb.Value], budget: Budget, *, own: bool) -> list[bytes]:
-        session, loop = self._session, asyncio.get_running_loop()
-        begun = loop.time()
+        session, begun = self._session, perf_counter()
         given = parameters_of(values, session.catalog_functions().regtype_in)
         prepared = session.prepare(sql, given.types)
         if prepared is None:
@@ -268,8 +270,8 @@ class _Run:
             raise
         if outcome.copy_in is not None or outcome.copy_out is not None:
             raise unsupported("COPY over gRPC", hint="Use a PostgreSQL driver.")
-        result = await self._collect(outcome, budget)
-        self._log.done(session, prepared.kind, loop.time() - begun)
+        result, tag = await self._collect(outcome, budget)
+        self._log.done(session, prepared, perf_counter() - begun, tag)
         return result
 
     @property
@@ -284,16 +286,18 @@ class _Run:
             await committed_before(self._session, transaction)
             raise RepetitionFailed from error
 
-    async def _collect(self, outcome: Outcome, budget: Budget) -> list[bytes]:
+    async def _collect(self, outcome: Outcome, budget: Budget) -> tuple[list[bytes], str]:
+        """The result in pieces, and the command tag."""
         if outcome.columns is None:
-            return [tail_of(outcome.complete(0))]
+            return [tail_of(outcome.complete(0))], outcome.tag
         writer = ResultWriter(outcome.columns, self._session.settings, budget)
         async for batch in outcome.batches or once(outcome.rows or []):
             for start in range(0, len(batch), SLICE_ROWS):
                 writer.add(batch[start : start + SLICE_ROWS])
                 await yield_now()  # other clients and other nodes are served too
         tag = outcome.complete(writer.count)
-        return writer.finish(f"SELECT {writer.count}" if tag == "SELECT" else tag)
+        tag = f"SELECT {writer.count}" if tag == "SELECT" else tag
+        return writer.finish(tag), tag
 
     async def commit(self) -> None:
         """Commit. Raises DatabaseError, CancelledError only if nothing was committed."""

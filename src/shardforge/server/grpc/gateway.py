@@ -22,9 +22,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking
-from shardforge.server.grpc.access import Client
+from shardforge.server.authentication import origin_of
 from shardforge.server.grpc.pipe import End, Pipe
 from shardforge.server.sessions import Sessions
+from shardforge.sql.session.process import Origin
 
 if TYPE_CHECKING:
     from shardforge.server.grpc.service import Service
@@ -53,6 +54,8 @@ class Cluster:
     join: Callable[[str, str, str, int], Awaitable[Joined]]
     """Given a newcomer's token, address, version and the id that it wants."""
     metrics: Callable[[], str]
+    operate: Callable[[str, bytes], Awaitable[bytes]]
+    """Answers a request of the command line, given its name and its body."""
 
 
 class _Arriving(End):
@@ -104,7 +107,7 @@ class Gateway:
         self._service: Service | None = None
         self._starting: asyncio.Task[str] | None = None
         self._folder: Path | None = None
-        self._clients: dict[str, Client] = {}
+        self._clients: dict[str, Origin] = {}
         """The clients, by the name of their connection's other half."""
         self._made = 0
         self._pipes: set[Pipe] = set()
@@ -113,7 +116,7 @@ class Gateway:
 
     # ---- coming in -------------------------------------------------------------------------------
 
-    def client(self, peer: str) -> Client | None:
+    def client(self, peer: str) -> Origin | None:
         """The client behind the peer that gRPC names; None: it is gone."""
         return self._clients.get(peer.rpartition("/")[2])
 
@@ -122,17 +125,17 @@ class Gateway:
         pipe = Pipe()
 
         def begin(transport: asyncio.BaseTransport) -> None:
-            address = transport.get_extra_info("peername")
-            if self._stopping or address is None:  # stopped meanwhile, or gone already
+            origin = origin_of(transport, tls=tls)
+            if self._stopping or origin is None:  # stopped meanwhile, or gone already
                 self._spawn(_nothing(), pipe)
             else:
-                self._spawn(self._join(pipe, Client(address[0], address[1], tls)), pipe)
+                self._spawn(self._join(pipe, origin), pipe)
 
         pipe.near = _Arriving(pipe, begin)
         pipe.near.other, pipe.far.other = pipe.far, pipe.near
         return pipe.near
 
-    async def _join(self, pipe: Pipe, client: Client) -> None:
+    async def _join(self, pipe: Pipe, client: Origin) -> None:
         self._made += 1
         name = f"c{self._made}"
         try:

@@ -17,9 +17,9 @@ from grpc_reflection.v1alpha import reflection
 from shardforge.cluster.status import without_row_keys
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
-from shardforge.server.authentication import needs_password
+from shardforge.server.authentication import SUPERUSER, Attempt, check_tls, is_trusted
 from shardforge.server.follower import READ_ONLY, follower_of
-from shardforge.server.grpc.access import DEFAULT_USER, Client, Passwords, check_tls, credentials_in
+from shardforge.server.grpc.access import credentials_in
 from shardforge.server.grpc.backups import BackupCalls
 from shardforge.server.grpc.execution import (
     Caller,
@@ -35,6 +35,7 @@ from shardforge.v1.details import DETAILS, SQLSTATE, code_of, cut, details_of
 if TYPE_CHECKING:
     from shardforge.server.grpc.gateway import Gateway
     from shardforge.sql.session.instance import Instance
+    from shardforge.sql.session.process import Origin
 
 Work = Callable[["Instance", Caller, bytes], Awaitable[bytes]]
 """Answers a request, given as bytes as it came."""
@@ -72,8 +73,7 @@ class Service:
         self._gateway = gateway
         self._sessions = gateway.sessions
         self._cluster = gateway.cluster
-        self._passwords = Passwords(gateway.blocking)
-        self._health = Health({"", SERVICE}, lambda: self._sessions.serves)
+        self._health = Health({"", SERVICE}, lambda: self._sessions.ready)
         self._grpc = grpc.aio.server(options=OPTIONS)
 
     async def start(self, path: str) -> None:
@@ -83,6 +83,7 @@ class Service:
             "ExecuteTransaction": self._execute_transaction,
             "JoinCluster": self._join_cluster,
             "LeaveCluster": self._leave_cluster,
+            "Operate": self._operate,
             **BackupCalls().calls,
         }
         handlers = {name: self._handler(partial(self._served, name, work)) for name, work in served.items()}
@@ -131,7 +132,7 @@ class Service:
         client = self._client(context)
         try:
             given = credentials_in(tuple(context.invocation_metadata()))
-            if given.user == DEFAULT_USER and not needs_password(self._sessions.config.security, client.host):
+            if given.user == SUPERUSER and is_trusted(self._sessions.config.security, client):
                 return _status_answer(await self._cluster.status())
             if given.password is not None:
                 return await self._served("GetClusterStatus", self._superusers_status, request, context)
@@ -166,21 +167,33 @@ class Service:
         await self._cluster.leave(NodeId(read(pb.LeaveClusterRequest, data).node_id))
         return answer(pb.LeaveClusterResponse())
 
+    async def _operate(self, _: Instance, caller: Caller, data: bytes) -> bytes:
+        check_superuser(caller, "operate the cluster")
+        request = read(pb.OperateRequest, data)
+        return answer(pb.OperateResponse(body=await self._cluster.operate(request.method, request.body)))
+
     # ---- who calls, and who answers --------------------------------------------------------------
 
-    def _client(self, context: Context) -> Client:
+    def _client(self, context: Context) -> Origin:
         """The client that calls. Raises NetworkError."""
         client = self._gateway.client(context.peer())
         if client is None:
             raise NetworkError("the connection is being closed", "08006")
-        check_tls(self._sessions.config.security, client)
+        check_tls(self._sessions.config.security, client, "Use TLS channel credentials.")
         return client
 
     async def _served(self, method: str, work: Work, request: bytes, context: Context) -> bytes:
         """The result of `work` for a caller who is let in. Raises what it raises, and DatabaseError."""
         client = self._client(context)
+        given = credentials_in(tuple(context.invocation_metadata()))
         instance = await self._follower(method, request, context) or await self._sessions.serving()
-        return await work(instance, await self._let_in(instance, client, context), request)
+        database = ""
+        if method in _STATEMENTS and self._sessions.config.security.rules:  # only these ask for the database
+            message: Any = await read_large(_STATEMENTS[method], request)
+            database = message.database or given.user
+        attempt = Attempt(client, given.user, database)
+        role = await self._sessions.logins.by_password(instance, attempt, given.password, self._gateway.blocking)
+        return await work(instance, Caller(client, given, role), request)
 
     async def _follower(self, method: str, request: bytes, context: Context) -> Instance | None:
         """The instance that answers the call by follower reads, if it may and can."""
@@ -196,20 +209,6 @@ class Service:
                 given.setdefault(READ_ONLY, "on")
         user = credentials_in(tuple(context.invocation_metadata())).user
         return await follower_of(self._sessions, user, message.database or user, given)
-
-    async def _let_in(self, instance: Instance, client: Client, context: Context) -> Caller:
-        """The user of a call, proved. Raises NetworkError."""
-        given = credentials_in(tuple(context.invocation_metadata()))
-        role = instance.catalog.role_named(given.user)
-        try:
-            wall_us = instance.clock.wall_us()
-            await self._passwords.check(self._sessions.config.security, client, given, role, wall_us)
-            if role is None or not role.login:
-                raise NetworkError(f'role "{given.user}" does not exist or may not log in', "28000")
-        except NetworkError as error:
-            self._sessions.log.error(error, given)
-            raise
-        return Caller(client, given, role)
 
 
 def _status_answer(status: dict[str, Any]) -> bytes:

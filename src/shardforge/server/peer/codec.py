@@ -57,6 +57,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """A dialler that holds a cluster key sends random bytes, and so asks for a challenge."""
     proof: bytes = b""
     """The answerer proves the key with this."""
+    address: str = ""
+    """Where a member that dials is reached, for a node that has lost its disk and with it all addresses."""
 
 
 def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[bytes, bytes]:

@@ -14,24 +14,27 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import ssl
+from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from shardforge.cluster.key import ClusterKey
+from shardforge.config import split_address
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler, refused
 from shardforge.server.peer import codec
 from shardforge.server.peer.codec import Hello
-from shardforge.server.peer.incoming import Handlers, Incoming, StrangerHandler
-from shardforge.server.peer.opening import Handshake, Standing, answer, authenticated, dial, tune
+from shardforge.server.peer.incoming import Handlers, Incoming, StrangerHandler, unknown
+from shardforge.server.peer.opening import Dialled, Handshake, Standing, answer, authenticated, dial, tune
 from shardforge.server.peer.outgoing import QUEUE_BYTES_MAX, Peer
+from shardforge.server.tls import PeerContexts
 
 KEY_HINT = (
     "`shardforge cluster key --data-dir DIR` prints the key on the machine of a member."
     " Put it into a file, and name that with --cluster-key-file."
 )
+CALLERS_MAX = 16
 
 log = logging.getLogger("shardforge.peer")
 
@@ -39,22 +42,32 @@ __all__ = ["KEY_HINT", "PeerNetwork", "authenticated", "tune"]
 
 
 class PeerNetwork:
-    """This node's connections to all others. `tls` holds the contexts for accepting and for dialling."""
+    """This node's connections to all others."""
 
     def __init__(
         self,
         node: NodeId,
         cluster_id: str,
         rng: random.Random,
-        tls: tuple[ssl.SSLContext, ssl.SSLContext] | None = None,
+        tls: PeerContexts | None = None,
         queue_bytes_max: int = QUEUE_BYTES_MAX,
     ) -> None:
         self.node = node
         self.cluster_id = cluster_id
         """Empty until this node belongs to a cluster; it may then only `ask`."""
         self.frames_received = 0
-        self._accepting = None if tls is None else tls[0]
-        self._dialling = None if tls is None else tls[1]
+        self.tls = tls
+        self.own_problem: Callable[[], str] = lambda: ""
+        """Says what is wrong with this node's certificate."""
+        self.own_address: Callable[[], str] = lambda: ""
+        self.trusts: Callable[[asyncio.BaseTransport], bool] = lambda transport: False
+        """Says whether a caller without a key is an operator all the same."""
+        self.callers: set[str] = set()
+        """The addresses of the first members of any cluster that have dialled this node."""
+        self.greetings_failed = 0
+        self._refusals: deque[tuple[str, str]] = deque(maxlen=CALLERS_MAX)
+        """The last ones that were logged: a node that is refused dials twice a second."""
+        self._operations: set[str] = set()
         self._key = ClusterKey()
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
@@ -80,11 +93,12 @@ class PeerNetwork:
 
     # ---- ports.Network ---------------------------------------------------------------------------
 
-    def set_address(self, node: NodeId, address: str) -> None:
+    def set_address(self, node: NodeId, address: str, *, unless_connected: bool = False) -> None:
         """Where `node` is reached from now on, as "host:port"."""
         peer = self._peers.get(node)
         if peer is not None:
-            peer.set_address(address)
+            if not (unless_connected and peer.connected):
+                peer.set_address(address)
         elif node != self.node and not self._closed:
             self._peers[node] = Peer(node, address, self._dial, self._random, self._queue_bytes_max)
 
@@ -143,41 +157,45 @@ class PeerNetwork:
         self._handlers.of_strangers[method.encode()] = handler
 
     def open_to_operators(self, method: str) -> None:
-        """Answer a method of members also for commands on this machine, or with a certificate."""
+        """Answer a method of members also for commands with the key or a certificate, and for trusted ones."""
 
         async def handler(standing: Standing, body: bytes) -> bytes:
             if standing is Standing.UNKNOWN:
-                hint = "Run the command on the machine of a node."
-                raise NetworkError(f'"{method}" is not taken from other machines', "42501", hint=hint)
-            answer = self._handlers.of_members[method.encode()](NodeId(0), body)
-            return answer if isinstance(answer, bytes) else await answer
+                hint = "Give a superuser's password in PGPASSWORD, or a node's --config or --certs."
+                raise NetworkError(f'"{method}" is only for operators', "42501", hint=hint)
+            return await self.operate(method, body)
 
+        self._operations.add(method)
         self.serve_strangers(method, handler)
 
-    async def ask(self, address: str, method: str, body: bytes, timeout: float) -> bytes:
+    async def operate(self, method: str, body: bytes) -> bytes:
+        """Answer a method that is open to operators. Raises DatabaseError."""
+        if method not in self._operations:
+            raise unknown(method.encode())
+        answer = self._handlers.of_members[method.encode()](NodeId(0), body)
+        return answer if isinstance(answer, bytes) else await answer
+
+    async def ask(self, address: str, method: str, body: bytes, timeout: float, *, proves: bool = True) -> bytes:
         """Call a method that is open to strangers, of whichever node is at `address`. Raises DatabaseError.
 
-        Where this node has a key, that node has to prove the same: 28000.
+        Where this node has a key and `proves` it, that node has to prove the same: 28000.
         """
-        refusals: list[NetworkError] = []
+        secret = self._key.secret if proves else ""
 
         async def dial_anybody(_: NodeId, address: str) -> Handshake:
-            dialled = await dial(address, 0, Hello("", self.node), self._dialling, self._key.secret)
-            if dialled.proven or not self._key.secret:
+            dialled = await self._dialled(address, NodeId(0), Hello("", self.node), secret)
+            if dialled.proven or not secret:
                 return dialled.handshake
             dialled.handshake.transport.abort()
             if not dialled.challenged:
                 raise NetworkError(f"the node at {address} has no cluster key yet", "57P03")
-            refusals.append(NetworkError(f"the cluster at {address} has another key", "28000", hint=KEY_HINT))
-            raise refusals[-1]
+            raise NetworkError(f"the cluster at {address} has another key", "28000", hint=KEY_HINT)
 
         peer = Peer(NodeId(0), address, dial_anybody, self._random)
         try:
             return await peer.call(method, body, timeout)
-        except NetworkError:
-            if refusals:  # a peer reports every failure to connect as 08006, which callers try again
-                raise refusals[-1] from None
-            raise
+        except NetworkError as error:
+            raise peer.failure or error from None  # a peer reports every failure to connect as 08006
         finally:
             peer.close()
 
@@ -222,8 +240,8 @@ class PeerNetwork:
     # ---- dialling --------------------------------------------------------------------------------
 
     async def _dial(self, node: NodeId, address: str) -> Handshake:
-        hello = Hello(self.cluster_id, self.node)
-        handshake, theirs, proven, _ = await dial(address, node, hello, self._dialling, self._key.secret)
+        hello = Hello(self.cluster_id, self.node, address=self.own_address())
+        handshake, theirs, proven, _ = await self._dialled(address, node, hello, self._key.secret)
         if theirs.node != node or theirs.cluster_id != self.cluster_id:
             handshake.transport.abort()
             raise NetworkError(
@@ -236,6 +254,14 @@ class PeerNetwork:
             raise NetworkError(f"the node at {address} does not prove the cluster key", "28000")
         return handshake
 
+    async def _dialled(self, address: str, node: NodeId, hello: Hello, secret: str) -> Dialled:
+        try:
+            return await dial(address, node, hello, None if self.tls is None else self.tls[1], secret)
+        except NetworkError as error:
+            if self.tls is not None and error.sqlstate == "08006" and (problem := self.own_problem()):
+                raise NetworkError(f"{address} cannot accept this node: {problem}", "28000") from error
+            raise
+
     # ---- accepting -------------------------------------------------------------------------------
 
     def accept(self) -> asyncio.Protocol:
@@ -246,18 +272,28 @@ class PeerNetwork:
         making: list[Callable[[], asyncio.Protocol]] = []
 
         def judge(hello: Hello, standing: Standing) -> Hello:
+            if hello.cluster_id and len(self.callers) < CALLERS_MAX and _is_address(hello.address):
+                self.callers.add(hello.address)
             self._judge(hello, standing)
+            if standing is Standing.UNKNOWN and self.trusts(handshake.transport):
+                standing = Standing.TRUSTED
             making.append(lambda: self._link(NodeId(hello.node), standing, stranger=not hello.cluster_id))
             return Hello(self.cluster_id, self.node)
 
+        address = handshake.transport.get_extra_info("peername")
         try:
-            theirs = await answer(handshake, self._accepting, self.node, self._key.secret, judge)
+            accepting = None if self.tls is None else self.tls[0]
+            theirs = await answer(handshake, accepting, self.node, self._key.secret, judge)
             handshake.hand_over(making[0])
         except DatabaseError as error:
-            address = handshake.transport.get_extra_info("peername")
-            log.warning("a connection from %s was refused: %s", address, error.message)
+            self.greetings_failed += 1
+            refusal = address and address[0], error.message
+            if refusal not in self._refusals and error.sqlstate != "57P03":
+                log.warning("a connection from %s was refused: %s", *refusal)
+                self._refusals.append(refusal)
             return
         if theirs.cluster_id and theirs.node in self._peers:
+            self._refusals.clear()
             self._peers[NodeId(theirs.node)].hurry()
 
     def _judge(self, hello: Hello, standing: Standing) -> None:
@@ -323,6 +359,14 @@ class PeerNetwork:
             del self._incoming[link.node]
             if not self._closed:
                 self._lose(link.node)
+
+
+def _is_address(text: str) -> bool:
+    try:
+        split_address(text)
+    except ValueError:
+        return False
+    return True
 
 
 def _unknown(node: NodeId) -> NetworkError:

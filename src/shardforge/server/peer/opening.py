@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hmac
-import ipaddress
 import secrets
 import socket
 import ssl
@@ -24,6 +23,7 @@ from shardforge.errors import DatabaseError, NetworkError
 from shardforge.server.peer import codec, frames
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.frames import Frame
+from shardforge.server.tls import tls_failure
 
 DIAL_SECONDS = 2.0
 """How long a dialled node may take until it has said who it is."""
@@ -38,8 +38,8 @@ class Standing(IntEnum):
     """How far the other side of a connection is believed."""
 
     UNKNOWN = 0
-    LOCAL = 1
-    """The caller is on this machine."""
+    TRUSTED = 1
+    """The caller's address is one from which the superuser needs no password."""
     PROVEN = 2
     """The caller has the cluster key, or a certificate of the cluster."""
 
@@ -159,17 +159,6 @@ def authenticated(transport: asyncio.BaseTransport) -> bool:
     return bool(transport.get_extra_info("peercert"))
 
 
-def trusted(transport: asyncio.BaseTransport) -> bool:
-    """Whether the other side may be believed: it proved that it is a node, or it is on this machine."""
-    if authenticated(transport):
-        return True
-    peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
-    if not peer:
-        return False
-    # Nobody outside can hold a connection from an address of this machine: the answers would not leave it.
-    return peer[0] == own[0] or ipaddress.ip_address(str(peer[0]).split("%")[0]).is_loopback
-
-
 # ---- whoever dials -----------------------------------------------------------------------------------
 
 
@@ -188,6 +177,8 @@ async def dial(address: str, node: int, hello: Hello, tls: ssl.SSLContext | None
             handshake.transport.abort()
         if isinstance(error, TimeoutError):
             raise NetworkError(f"{address} does not answer", "08006") from error
+        if isinstance(error, ssl.SSLCertVerificationError):
+            raise NetworkError(f"TLS with {address} failed: {tls_failure(error)}", "28000") from error
         if isinstance(error, OSError):  # TLS's errors among them
             reason = error.strerror or error
             raise NetworkError(f"{address} cannot be reached: {reason}", "08006") from error
@@ -244,14 +235,15 @@ async def answer(
             theirs, proof = codec.read_hello(payload), b""
             if theirs.nonce and secret:
                 proof = await _challenge(handshake, secret, payload, node if theirs.cluster_id else 0)
-        standing = Standing.LOCAL if trusted(handshake.transport) else Standing.UNKNOWN
         try:
-            mine = judge(theirs, Standing.PROVEN if proof or authenticated(handshake.transport) else standing)
+            mine = judge(theirs, Standing.PROVEN if proof or authenticated(handshake.transport) else Standing.UNKNOWN)
         except DatabaseError as error:
             handshake.transport.write(codec.refusal_frame(error))
             raise
     except BaseException as error:
         handshake.transport.close()
+        if isinstance(error, ssl.SSLError | ConnectionResetError) and tls is not None:
+            raise NetworkError(f"TLS failed: {tls_failure(error)}", "08006") from error
         if isinstance(error, OSError):  # a timeout among them
             raise NetworkError(f"a node did not introduce itself: {error!r}", "08006") from error
         raise

@@ -2,7 +2,7 @@
 
 Frames wait in a queue of bounded size, out of which the oldest fall; what waits goes out in one write a pass of the
 event loop. When the other node cannot be reached, what waits is dropped: frames are lost, calls fail. Then it is
-dialled again after a pause that doubles up to a second, and at once when the other node dials us.
+dialled again after a pause that doubles up to half a second, and at once when the other node dials us.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from shardforge.server.peer.unanswered import Unanswered, UnansweredCalls
 
 QUEUE_BYTES_MAX = 32 * 1024 * 1024
 PAUSE_SECONDS_MIN = 0.02
-PAUSE_SECONDS_MAX = 1.0
+PAUSE_SECONDS_MAX = 0.5
 WRITE_BYTES_HIGH = 1024 * 1024
 """The transport may hold so much before we keep the rest in our own queue, where it can be dropped."""
 
@@ -246,7 +246,7 @@ class Peer:
     def _not_reached(self, error: DatabaseError) -> None:
         if self.failure is None or self.failure.message != error.message:
             level = logging.INFO if error.sqlstate == "57P03" else logging.WARNING  # it is only being started
-            log.log(level, "node %d is not reached: %s", self.node, error.message)
+            log.log(level if self.node else logging.DEBUG, "node %d is not reached: %s", self.node, error.message)
         self.failure = error
         self._drop_waiting(
             NetworkError(f"node {self.node} cannot be reached: {error.message}", "08006", hint=error.hint)

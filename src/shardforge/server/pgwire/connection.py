@@ -15,6 +15,7 @@ from typing import cast
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.server.authentication import Attempt, origin_of
 from shardforge.server.begun import PARK
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.conversation import SLICE_MESSAGES, Conversation
@@ -22,7 +23,8 @@ from shardforge.server.pgwire.flow import Flow
 from shardforge.server.pgwire.greeting import Closed, Greeting
 from shardforge.server.pgwire.startup import greet
 from shardforge.server.sessions import Sessions, shutdown_error
-from shardforge.server.tls import ServerTls
+from shardforge.server.tls import ServerTls, tls_failure
+from shardforge.sql.session.process import Origin
 
 QUEUE_BYTES_MAX = 4 * 1024 * 1024
 STARTUP_SECONDS_MAX = 60
@@ -55,6 +57,8 @@ class Connection(asyncio.Protocol):
         self.reader = frontend.MessageReader()
         self.conversation: Conversation | None = None
         self.tls = tls
+        self.attempt: Attempt | None = None
+        """Who the client says that it is."""
         self._messages: deque[frontend.Message] = deque()
         self._queued_bytes = 0
         self._joining = False
@@ -258,7 +262,12 @@ class Connection(asyncio.Protocol):
         if self.reader.pending_bytes or self._messages:
             raise NetworkError("received unencrypted data after SSL request", "08P01")
         self.write(b"S")
-        transport = await self.loop.start_tls(self.transport, self, self.offered_tls.context, server_side=True)
+        host = self.origin.host
+        try:
+            transport = await self.loop.start_tls(self.transport, self, self.offered_tls.context, server_side=True)
+        except OSError as error:
+            log.warning("TLS with a client at %s failed: %s", host, tls_failure(error))
+            raise Closed from None
         assert transport is not None
         self.transport = transport
         self.tls = True
@@ -283,9 +292,10 @@ class Connection(asyncio.Protocol):
         except frontend.NotPostgresError as stranger:
             log.info("a connection was closed at its first bytes: %s", stranger.message)
         except DatabaseError as error:
-            if greeting is None and self.lost:
-                return  # as load balancers do, which only ask whether the node is there
-            self.sessions.log.error(error, greeting)
+            if greeting is not None:
+                self.sessions.log.error(error, self.attempt)
+            elif not self.lost:  # as load balancers are, which only ask whether the node is there
+                self.sessions.logins.refused(error, self.attempt)
             self._write_last(error)
 
     async def _close_session(self) -> None:
@@ -375,12 +385,12 @@ class Connection(asyncio.Protocol):
         await asyncio.shield(self.closed)
 
     @property
-    def address(self) -> tuple[str, int]:
+    def origin(self) -> Origin:
         """Where the client is. Raises Closed when it has gone."""
-        peer = None if self.transport is None else self.transport.get_extra_info("peername")
-        if not isinstance(peer, tuple):
+        origin = None if self.transport is None else origin_of(self.transport, tls=self.tls)
+        if origin is None:
             raise Closed
-        return peer[0], peer[1]
+        return origin
 
     @property
     def tls_binding(self) -> bytes:

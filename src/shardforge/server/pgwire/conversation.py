@@ -411,7 +411,7 @@ class Conversation:
                 return False
         except yielding.DeclinedError:
             return False
-        self._log.done(self.session, prepared.kind, perf_counter() - begun)
+        self._log.done(self.session, prepared, perf_counter() - begun, self.output.tag)
         return True
 
     def _answer_query(self, prepared: Prepared) -> bool:
@@ -448,7 +448,7 @@ class Conversation:
                 if outcome.columns is not None:
                     output.row_description(outcome.columns, ())
                 await output.send_outcome(outcome, outcome.columns, ())
-            self._log.done(session, prepared.kind, perf_counter() - begun)
+            self._log.done(session, prepared, perf_counter() - begun, self.output.tag)
             if self.running:  # else nothing has waited yet, and `_guarded` is still to come
                 self._timer.stop()
                 self._timer.start(session.settings.statement_timeout_ms)
@@ -492,7 +492,7 @@ class Conversation:
         if not self._extended.execute_now(portal, rows_max):
             return False
         self._timer.spent = 0.0
-        self._log.done(session, prepared.kind, perf_counter() - begun)
+        self._log.done(session, prepared, perf_counter() - begun, self.output.tag)
         return True
 
     def _sync_now(self, _: bytes) -> bool:
@@ -513,7 +513,7 @@ class Conversation:
         if outcome is not None:
             await self._copy(outcome)
         if prepared is not None:
-            self._log.done(session, prepared.kind, perf_counter() - begun)
+            self._log.done(session, prepared, perf_counter() - begun, self.output.tag)
 
     async def _copy(self, outcome: Outcome) -> None:
         if outcome.copy_in is not None:

@@ -317,7 +317,7 @@ class Extended:
             self._add_now(portal, prepared, rows)
         portal.ran = True
         if rows_max and rows and len(rows) == rows_max:  # who has got as many is not told the end
-            output.add(backend.PORTAL_SUSPENDED)
+            output.suspend(rows_max)
         else:
             output.complete(outcome.tag)
         return True
@@ -394,7 +394,7 @@ class Extended:
         """The last rows of a portal. Who has got as many as wanted is not told that there are no more."""
         await self.output.rows(rows, columns, portal.formats)
         if len(rows) == rows_max:
-            self.output.add(backend.PORTAL_SUSPENDED)
+            self.output.suspend(rows_max)
         else:
             self.output.complete(self._tag(portal, len(rows)))
 
@@ -423,7 +423,7 @@ class Extended:
                 self.output.complete(self._tag(portal, sent))
                 return
             if sent == rows_max:
-                self.output.add(backend.PORTAL_SUSPENDED)
+                self.output.suspend(rows_max)
                 return
 
     async def close(self, kind: str, name: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from shardforge.server.authentication import Attempt
 from shardforge.sql.session.session import Session
 
 
@@ -15,7 +16,5 @@ class Closed(Exception):  # noqa: N818  # not an error: the client has gone
 class Greeting:
     """The identity of a client that has logged in, and its session."""
 
-    user: str
-    database: str
-    host: str
+    attempt: Attempt
     session: Session

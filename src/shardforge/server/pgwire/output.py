@@ -43,6 +43,8 @@ class Output:
         """`notices` is where the session puts what it has to say beside its results."""
         self._shapes = shapes
         self.notices = notices
+        self.tag = ""
+        """The command tag of the last statement, which tells how many rows it had."""
         self._telemetry = telemetry
         self._pieces: list[bytes] = []
         self._size = 0
@@ -187,9 +189,15 @@ class Output:
         """CommandComplete, after the statement's notices."""
         if self.notices:
             self.send_notices()
+        self.tag = tag
         message = backend.command_complete(tag)
         self._pieces.append(message)
         self._size += len(message)
+
+    def suspend(self, count: int) -> None:
+        """PortalSuspended, after so many rows."""
+        self.tag = "SELECT 1" if count == 1 else f"SELECT {count}"
+        self.add(backend.PORTAL_SUSPENDED)
 
     def shape(self, columns: Sequence[OutputColumn], formats: Sequence[int]) -> Shape:
         """How rows of `columns` travel."""

@@ -9,7 +9,7 @@ import secrets
 from typing import TYPE_CHECKING
 
 from shardforge.errors import NetworkError
-from shardforge.server.authentication import needs_password
+from shardforge.server.authentication import Attempt, check_tls, log_login
 from shardforge.server.follower import follower_of
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.greeting import Greeting
@@ -51,29 +51,29 @@ async def greet(connection: Connection) -> Greeting | None:
 
 async def _log_in(connection: Connection, code: int, parameters: dict[str, str]) -> Greeting:
     sessions = connection.sessions
-    if sessions.config.security.tls_required and not connection.tls:
-        raise NetworkError("connection requires TLS", "28000", hint="Connect with sslmode=require.")
-    _negotiate(connection, code, parameters)
     user = parameters.get("user", "")
+    attempt = connection.attempt = Attempt(connection.origin, user, parameters.get("database") or user)
+    check_tls(sessions.config.security, attempt.origin, "Connect with sslmode=require.")
+    _negotiate(connection, code, parameters)
     if not user:
         raise NetworkError("no PostgreSQL user name specified in startup packet", "28000")
-    database = parameters.get("database") or user
-    host, _ = connection.address
     given = dict(given_settings(parameters))
-    instance = await follower_of(sessions, user, database, given) or await sessions.serving()
+    instance = await follower_of(sessions, user, attempt.database, given) or await sessions.serving()
     role = instance.catalog.role_named(user)
-    if needs_password(sessions.config.security, host):
+    if await sessions.logins.needs_password(instance, attempt):
         key = await sessions.login_key(instance)
         verifier = usable_verifier(role, instance.clock.wall_us())
         exchange = ScramExchange(user, verifier, unknown_verifier(user, key), connection.tls_binding)
-        await _authenticate(connection, exchange)
+        await _authenticate(connection, attempt, exchange)
     long_secret = code >= frontend.PROTOCOL_3_2
     secret = secrets.token_bytes(LONG_SECRET_BYTES if long_secret else SECRET_BYTES)
-    session = sessions.begin(instance, role, user, database, host, given, secret)
+    session = sessions.begin(instance, role, attempt, given, secret)
     await sessions.admit(session, role)
     connection.start_queries()
     sessions.telemetry.connections_total += 1
-    return Greeting(user, database, host, session)
+    if sessions.config.monitoring.log_connections:
+        log_login(attempt)
+    return Greeting(attempt, session)
 
 
 def _negotiate(connection: Connection, code: int, parameters: dict[str, str]) -> None:
@@ -85,14 +85,15 @@ def _negotiate(connection: Connection, code: int, parameters: dict[str, str]) ->
     connection.write(backend.message(b"v", body + b"".join(name.encode() + b"\0" for name in options)))
 
 
-async def _authenticate(connection: Connection, exchange: ScramExchange) -> None:
+async def _authenticate(connection: Connection, attempt: Attempt, exchange: ScramExchange) -> None:
     offered = b"".join(mechanism.encode() + b"\0" for mechanism in exchange.mechanisms)
     connection.write(backend.authentication(10, offered + b"\0"))
     mechanism, data = frontend.read_sasl_initial(await _password_message(connection))
     exchange.choose(mechanism)
     connection.write(backend.authentication(11, exchange.first(data)))
     proof = await _password_message(connection)
-    connection.write(backend.authentication(12, exchange.final(proof)))
+    signature = await connection.sessions.logins.judged(attempt, lambda: exchange.final(proof))
+    connection.write(backend.authentication(12, signature))
 
 
 async def _password_message(connection: Connection) -> bytes:

@@ -17,6 +17,7 @@ from shardforge.sql.pgdata import SettingRow
 from shardforge.sql.types.base import TypeSettings
 
 if TYPE_CHECKING:
+    from shardforge.config.live import LiveConfig
     from shardforge.sql.catalog.codec import Position
     from shardforge.sql.catalog.large_objects import LargeObject
     from shardforge.sql.catalog.privileges import Access
@@ -144,6 +145,8 @@ class VirtualContext(Protocol):
         """The limits of the user; None: there are none."""
         ...
 
+    @property
+    def live(self) -> LiveConfig: ...
     def activity(self) -> Iterable[Activity]: ...
     def progress(self) -> Iterable[tuple[int, Progress]]:
         """(pid, how far its statement is) of those that the user may watch."""

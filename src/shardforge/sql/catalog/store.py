@@ -33,6 +33,7 @@ from shardforge.sql.catalog.loading import SYSTEM_SCHEMA_DESCRIPTORS, relations_
 from shardforge.sql.catalog.lost import Described, readable
 from shardforge.sql.catalog.progress import Progress
 from shardforge.sql.catalog.relations import VirtualTables
+from shardforge.sql.catalog.roles import DATABASE_OWNER, memberships
 from shardforge.sql.catalog.sharing import journal
 from shardforge.sql.catalog.sharing.bootstrap import prepare
 from shardforge.sql.catalog.sharing.journal import Publication
@@ -239,11 +240,23 @@ class CatalogStore:
         found = self._by_name.get(name)
         return None if found is None else found.database
 
+    def open_database(self) -> str:
+        """The name of a database for a session that may run in any: users may have dropped the first ones."""
+        return min(self.databases(), key=lambda one: (one.template, one.closed, one.id)).name
+
     def role_named(self, name: str) -> Role | None:
         """The role of that name, for a connection's start."""
         for snapshot in self._current.values():
             return snapshot.role_named(name)
         return None
+
+    def groups_of(self, name: str) -> frozenset[str]:
+        """The names of a role and of all that it is a member of, for the rules of logins."""
+        snapshot, role = next(iter(self._current.values()), None), self.role_named(name)
+        if snapshot is None or role is None:
+            return frozenset()
+        groups = memberships(snapshot, role, inherited=False) - {DATABASE_OWNER}
+        return frozenset(group.name for group in snapshot.roles() if group.id in groups)
 
     @property
     def has_passwords(self) -> bool:

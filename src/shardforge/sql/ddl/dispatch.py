@@ -124,7 +124,6 @@ _REFUSED: Final = {
     "AlterOpFamilyStmt": "ALTER OPERATOR FAMILY",
     "AlterPublicationStmt": "ALTER PUBLICATION",
     "AlterSubscriptionStmt": "ALTER SUBSCRIPTION",
-    "AlterSystemStmt": "ALTER SYSTEM",
     "AlterTableMoveAllStmt": "ALTER ... ALL IN TABLESPACE",
     "AlterTableSpaceOptionsStmt": "ALTER TABLESPACE",
     "AlterTypeStmt": "ALTER TYPE ... SET",

@@ -16,8 +16,8 @@ from shardforge.sql.ddl.names import database_named
 from shardforge.sql.ddl.privileges.roles import changeable
 from shardforge.sql.ddl.set_clauses import stored_setting
 
-SUPERUSERS: Final = frozenset({"session_replication_role"})
-"""Settings that only superusers may change: without triggers and foreign keys, rows need not be right."""
+SUPERUSERS: Final = frozenset({"session_replication_role", "log_statement", "log_min_duration_statement"})
+"""Settings that only superusers may change: they switch off triggers and foreign keys, or the log."""
 _FIXED = {
     "shardforge.commit_key": 'parameter "{}" can only be set for one transaction',
     "session_authorization": 'parameter "{}" cannot be changed',
@@ -56,11 +56,13 @@ def _changed(ddl: Ddl, settings: Mapping[str, str], setting: Node) -> dict[str, 
     """The settings after SET, RESET or RESET ALL."""
     name, value = stored_setting(ddl, setting)
     key = name.lower()
-    if value is not None and key in SUPERUSERS and ddl.ctx.access is not None:
+    if key in SUPERUSERS and ddl.ctx.access is not None:
         raise QueryError(f'permission denied to set parameter "{name}"', "42501")
     if value is not None and key in _FIXED:
         raise QueryError(_FIXED[key].format(name), "55P02")
     changed = {known: kept for known, kept in settings.items() if name and (known == name or known.lower() != key)}
+    if ddl.ctx.access is not None:  # RESET ALL leaves what a superuser has set
+        changed |= {known: kept for known, kept in settings.items() if known in SUPERUSERS}
     if value is None:
         changed.pop(name, None)
     else:

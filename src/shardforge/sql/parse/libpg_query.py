@@ -70,6 +70,10 @@ def _library() -> Any:
     library.pg_query_deparse_protobuf.restype = _DeparseResult
     library.pg_query_free_deparse_result.argtypes = [_DeparseResult]
     library.pg_query_free_deparse_result.restype = None
+    library.pg_query_normalize.argtypes = [ctypes.c_char_p]
+    library.pg_query_normalize.restype = _DeparseResult  # it has the same fields
+    library.pg_query_free_normalize_result.argtypes = [_DeparseResult]
+    library.pg_query_free_normalize_result.restype = None
     return library
 
 
@@ -88,6 +92,16 @@ def parse_json(text: bytes) -> bytes | SyntaxFailure:
         return ctypes.string_at(result.parse_tree) if len(text) <= _SHORT_TEXT else _in_pieces(result.parse_tree)
     finally:
         library.pg_query_free_parse_result(result)
+
+
+def normalize(text: str) -> str | None:
+    """A statement with $1, $2 and so on for its constants, as pg_stat_statements shows it; None if it is none."""
+    library = _library()
+    result = library.pg_query_normalize(text.encode(errors="replace"))
+    try:
+        return None if result.error else str(result.query.decode(errors="replace"))
+    finally:
+        library.pg_query_free_normalize_result(result)
 
 
 def _in_pieces(address: int) -> bytes:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.config import Config
+from shardforge.config.live import LiveConfig
 from shardforge.ids import TxnId
 from shardforge.ports import Clock
 from shardforge.sql.bulk.workers import Workers
@@ -97,7 +98,7 @@ class PlanCache:
 class Instance:
     """One node's SQL side."""
 
-    config: Config
+    live: LiveConfig
     store: Store | PastStore
     catalog: CatalogStore
     clock: Clock
@@ -123,6 +124,8 @@ class Instance:
     """When the node started, in microseconds since 1970."""
     interrupt_session: Callable[[Process, bool], bool] = lambda session, terminate: False
     """Set by the server: cancel a session's statement, or end the session."""
+    neighbours: Callable[[], list[Instance]] = lambda: []  # noqa: PIE807 - mypyc takes no class here
+    """Set by the server: all instances of this process."""
     follower: PastStore | None = None
     """The store, where it reads at closed timestamps."""
     standby: bool = False
@@ -143,6 +146,15 @@ class Instance:
 
     def __post_init__(self) -> None:
         self.advisory.waits.transaction_of = self.transaction_of
+
+    @property
+    def config(self) -> Config:
+        """The configuration that is in force now."""
+        return self.live.now
+
+    def node_sessions(self) -> dict[int, Process]:
+        """The sessions of this process, also those that read the past beside this instance."""
+        return {pid: one for instance in (*self.neighbours(), self) for pid, one in instance.sessions.items()}
 
     @property
     def reads_past(self) -> bool:

@@ -5,7 +5,7 @@ Source: PostgreSQL 15, PGPROC (src/include/storage/proc.h) and PgBackendStatus (
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import LockOwner
@@ -14,6 +14,21 @@ from shardforge.txn.coordinator import Transaction
 
 UNIX_EPOCH_TO_2000_US: Final = 946_684_800_000_000
 """A session's times count from 1970, and SQL's timestamps from 2000."""
+
+
+class Origin(NamedTuple):
+    """The connection of a client. A session of the node's own has none."""
+
+    host: str = ""
+    port: int = 0
+    tls: bool = False
+    server: tuple[str, int] | None = None
+    """The address at which it has arrived."""
+    certified: str | None = None
+    """The name in the client's certificate, if it has shown a valid one."""
+
+
+NO_ORIGIN: Final = Origin()
 
 
 class AdvisoryHold:
@@ -34,11 +49,11 @@ class Process:
     """The identity of a session, its present activity, and its locks."""
 
     def __init__(
-        self, process_id: int, user: str, database: str, secret: bytes, client: str, settings: Settings, now_us: int
+        self, process_id: int, user: str, database: str, secret: bytes, origin: Origin, settings: Settings, now_us: int
     ) -> None:
         self.process_id = process_id
         self.user, self.database = user, database
-        self.secret, self.client = secret, client
+        self.secret, self.origin = secret, origin
         self.settings = settings
         self.status, self.state, self.query = "I", "idle", ""
         self.started_us = self.state_us = now_us

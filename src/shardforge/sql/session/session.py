@@ -42,6 +42,8 @@ from shardforge.sql.session.plan_cache import parameterize, values_plans
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.plan_cache.shared_plans import prepare_shared
 from shardforge.sql.session.plan_cache.statements import prepare_statement
+from shardforge.sql.session.process import NO_ORIGIN, Origin
+from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import as_of, commit, older_snapshot, on_commit, read_only
@@ -67,7 +69,7 @@ class Session(SessionState):
         user: str,
         database: str,
         secret: bytes = b"",
-        client: str = "",
+        origin: Origin = NO_ORIGIN,
         settings: Settings | None = None,
     ) -> None:
         settings = settings or Settings({"session_authorization": user})
@@ -77,7 +79,7 @@ class Session(SessionState):
             user,
             database,
             secret,
-            client,
+            origin,
             settings,
         )
         self.runner = self
@@ -261,6 +263,10 @@ class Session(SessionState):
         self.statement_us = self.state_us = self.instance.clock.wall_us()
         if self.status == "I" and self._transaction is None:
             self.transaction_us = self.statement_us
+            if self.config_changes != self.instance.live.changes and self.settled:
+                self.config_changes = self.instance.live.changes
+                self.settings.inherit(defaults_of(self.instance.live))
+                self.adopt_transaction_defaults()
         self.query = text
         self.state = "active"
         if self.past is not None:

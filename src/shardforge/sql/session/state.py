@@ -11,6 +11,7 @@ from typing import Any
 from shardforge.errors import DatabaseError, QueryError, TransactionError
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
@@ -19,13 +20,14 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session.channels import SessionChannels
 from shardforge.sql.session.cluster.backends import Backends
+from shardforge.sql.session.cluster.statements import Statements
 from shardforge.sql.session.cursors import Cursor
 from shardforge.sql.session.gaps import GapNotices
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.names import Names, names_of
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Origin, Process
 from shardforge.sql.session.runner import Runner
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.transaction import as_of
@@ -48,16 +50,19 @@ class SessionState(Process):
         user: str,
         database: str,
         secret: bytes,
-        client: str,
+        origin: Origin,
         settings: Settings,
     ) -> None:
-        super().__init__(process_id, user, database, secret, client, settings, instance.clock.wall_us())
+        super().__init__(process_id, user, database, secret, origin, settings, instance.clock.wall_us())
         self.instance = instance
         self.coordinator: Coordinator = instance.store.coordinator
         self.prepared: dict[str, Prepared] = {}
         self.cursors: dict[str, Cursor] = {}
         self.notices: list[tuple[str, DatabaseError]] = []
         self.backends = Backends(instance)
+        self.statements = Statements(instance)
+        self.config_changes = instance.live.changes
+        """The state of the configuration that its defaults are from."""
         self._modes = settings.modes
         """The settings that the transaction began with."""
         self._context: ExecContext | None = None
@@ -93,6 +98,14 @@ class SessionState(Process):
     def access(self) -> Access | None:
         """The limits of the current user; None: there are none."""
         return self.names().access
+
+    def may_watch(self, user: str) -> bool:
+        """Whether the current user may see what another role's sessions do."""
+        access = self.access
+        if access is None or READ_ALL_STATS in access.roles:
+            return True
+        role = self.catalog.role_named(user)
+        return role is not None and role.id in access.roles
 
     def names(self) -> Names:
         """The present scope of names; the same object as long as the scope is the same."""

@@ -127,6 +127,29 @@ def pg_settings(ctx: VirtualContext) -> Iterator[Record]:
         }
 
 
+@rows_of("pg_file_settings")
+def pg_file_settings(ctx: VirtualContext) -> Iterator[Record]:
+    """The settings of ALTER SYSTEM."""
+    for number, (name, value) in enumerate(ctx.live.altered.items(), 1):
+        yield {"sourcefile": "ALTER SYSTEM", "seqno": number, "name": name, "setting": value, "applied": True}
+
+
+@rows_of("pg_hba_file_rules")
+def pg_hba_file_rules(ctx: VirtualContext) -> Iterator[Record]:
+    """The rules for logins at this node."""
+    for rule in ctx.live.now.security.rules_in_force:
+        yield {
+            "line_number": rule.line,
+            "type": rule.type,
+            "database": Array([name.replace('"', "") for name in rule.databases]),
+            "user_name": Array([name.replace('"', "") for name in rule.roles]),
+            "address": "all" if rule.network is None else str(rule.network.network_address),
+            "netmask": None if rule.network is None else str(rule.network.netmask),
+            "auth_method": rule.method,
+            "options": Array(rule.options) if rule.options else None,
+        }
+
+
 def _kind_of(setting: Setting) -> Record:
     row = setting.row
     if row is None:

@@ -26,11 +26,9 @@ _MAKERS: Final[dict[tuple[str, str], Make]] = {}
 EMPTY: Final = frozenset(
     {
         "pg_event_trigger",
-        "pg_file_settings",
         "pg_foreign_data_wrapper",
         "pg_foreign_server",
         "pg_foreign_table",
-        "pg_hba_file_rules",
         "pg_largeobject",
         "pg_parameter_acl",
         "pg_prepared_xacts",

@@ -29,7 +29,7 @@ async def test_a_session_is_served_on_another_node(loop: str) -> None:
         with pytest.raises(asyncpg.DivisionByZeroError):
             await client.fetch("SELECT 1 / 0")
         [session] = both.other.server.sessions.instance.sessions.values()  # type: ignore[union-attr]
-        assert session.client == "127.0.0.1"
+        assert session.origin.host == "127.0.0.1"
         await client.close()
         await until(lambda: not both.other.server.connections)
 

@@ -26,15 +26,17 @@ from shardforge.errors import (
     StorageError,
     TransactionError,
 )
-from shardforge.server.grpc.access import Client, Credentials, check_tls, credentials_in
+from shardforge.server.authentication import check_tls
+from shardforge.server.grpc.access import Credentials, credentials_in
 from shardforge.server.grpc.values import Budget, parameters_of
+from shardforge.sql.session.process import Origin
 from shardforge.sql.types import oids
 from shardforge.sql.types.integers import regtype_named
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import code_of, details_of, error_of
 from tests.paths import ROOT
 
-LOCAL = Client("127.0.0.1", 1, False)
+LOCAL = Origin("127.0.0.1", 1, False)
 
 
 @pytest.mark.parametrize(
@@ -166,11 +168,11 @@ def test_other_credentials_are_refused(value: str) -> None:
 
 
 def test_tls_is_required_where_it_is() -> None:
-    check_tls(SecurityConfig(), LOCAL)
+    check_tls(SecurityConfig(), LOCAL, "")
     required = SecurityConfig(tls_required=True)
-    check_tls(required, LOCAL._replace(tls=True))
+    check_tls(required, LOCAL._replace(tls=True), "")
     with pytest.raises(NetworkError, match="requires TLS"):
-        check_tls(required, LOCAL)
+        check_tls(required, LOCAL, "")
 
 
 @pytest.mark.parametrize(

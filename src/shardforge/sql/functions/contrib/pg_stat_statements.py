@@ -1,19 +1,60 @@
-"""Extension pg_stat_statements, as it is where PostgreSQL has not loaded its library: declared, and counting nothing.
+"""Extension pg_stat_statements, with the figures of the whole cluster.
 
-Schemas that were dumped with it load, and a query for its statistics fails with 55000, as it does there.
+Only statements that clients send are counted. The time of planning is a part of the first call's, and what PostgreSQL
+counts in blocks is 0.
 Source: PostgreSQL 15, contrib/pg_stat_statements.
 """
 
 from __future__ import annotations
 
-from typing import Any, NoReturn
+from decimal import Decimal
+from typing import Any, Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each, wait_here
+from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US, EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.statement_figures import Identity
+
+_PLANNING: Final = (0, *[0.0] * 5)
+_BLOCKS_WAL_AND_JIT: Final = (*[0] * 10, *[0.0] * 4, 0, 0, Decimal(0), *[0, 0.0] * 4)
 
 
-@implements("pg_stat_statements_1_10", "pg_stat_statements_info", "pg_stat_statements_reset_1_7")
-def not_loaded(*args: Any) -> NoReturn:
-    """Raises: 55000."""
-    del args
-    raise QueryError("pg_stat_statements must be loaded via shared_preload_libraries", "55000")
+def _counted(context: EvalContext) -> Any:
+    return wait_here(context.session.statements.counted(context.session.may_watch))
+
+
+@implements("pg_stat_statements_1_10", context=True)
+def pg_stat_statements(context: EvalContext, show_text: bool) -> list[tuple[Any, ...]]:
+    """A row for each role, database and statement."""
+    snapshot = context.catalog.snapshot
+    roles = {role.name: role.id for role in snapshot.roles()}
+    databases = {database.name: database.id for database in snapshot.databases()}
+    rows = []
+    for one in each(_counted(context).statements):
+        user, database, query_id = one.identity
+        if user in roles and database in databases:
+            what = roles[user], databases[database], True, query_id or None, one.text if show_text else None
+            seconds = one.total, one.least, one.most, one.total / one.calls, one.deviation
+            rows.append((*what, *_PLANNING, one.calls, *[1000 * s for s in seconds], one.rows, *_BLOCKS_WAL_AND_JIT))
+    return rows
+
+
+@implements("pg_stat_statements_info", context=True)
+def pg_stat_statements_info(context: EvalContext) -> tuple[int, int]:
+    """How often rare statements were dropped, and since when statements are counted."""
+    counted = _counted(context)
+    return counted.evictions, counted.reset_us - UNIX_EPOCH_TO_2000_US
+
+
+@implements("pg_stat_statements_reset_1_7", context=True)
+def pg_stat_statements_reset(context: EvalContext, role_id: int, database_id: int, query_id: int) -> str:
+    """Forget the statements of a role, a database and an id; 0 stands for all."""
+    if context.session.access is not None:
+        raise QueryError("permission denied for function pg_stat_statements_reset", "42501")
+    snapshot = context.catalog.snapshot
+    role = next((one.name for one in snapshot.roles() if one.id == role_id), "")
+    database = next((one.name for one in snapshot.databases() if one.id == database_id), "")
+    if bool(role) == bool(role_id) and bool(database) == bool(database_id):
+        wait_here(context.session.statements.reset(Identity(role, database, query_id)))
+    return ""

@@ -75,6 +75,14 @@ def set_config(context: Any, name: str | None, value: str | None, local: bool | 
     return str(context.settings.show(name))
 
 
+@implements("pg_reload_conf", context=True)
+def pg_reload_conf(context: EvalContext) -> bool:
+    """Have every node read its configuration and its certificates again; whether all could."""
+    if context.session.access is not None:
+        raise QueryError("permission denied for function pg_reload_conf", "42501")
+    return bool(wait_here(context.session.backends.reload()))
+
+
 @implements("pgsql_version", context=True)
 def version(context: Any) -> str:
     """The version that clients read: PostgreSQL's number first."""
@@ -87,7 +95,15 @@ implements("current_user", context=True)(lambda context: context.settings.user)
 implements("session_user", context=True)(lambda context: context.settings.session_user)
 implements("current_database", context=True)(lambda context: context.session.database)
 implements("pg_backend_pid", context=True)(lambda context: context.session.process_id)
+implements("inet_client_addr", context=True)(lambda context: client_address(context.session.origin.host))
+implements("inet_client_port", context=True)(lambda context: context.session.origin.port or None)
+implements("inet_server_addr", context=True)(lambda context: client_address(_server(context)[0]))
+implements("inet_server_port", context=True)(lambda context: _server(context)[1])
 implements("current_query", context=True)(lambda context: context.session.query)
+
+
+def _server(context: EvalContext) -> tuple[str | None, int | None]:
+    return context.session.origin.server or (None, None)
 
 
 @implements("current_schema", context=True)
@@ -216,6 +232,4 @@ def last_replayed(context: EvalContext) -> int | None:
 implements("pg_jit_available")(lambda: False)
 implements("pg_is_in_recovery", context=True)(lambda context: bool(context.session.instance.reads_past))
 implements("pg_trigger_depth", context=True)(lambda context: context.session.routines.trigger_depth)
-implements("inet_client_port", "inet_server_port", "inet_server_addr")(lambda: None)
-implements("inet_client_addr", context=True)(lambda context: client_address(context.session.client))
 implements("pg_tablespace_location")(lambda oid: "")

@@ -12,6 +12,7 @@ from shardforge.sql.functions.system.system_columns import transaction_number
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
+from shardforge.telemetry import Sample
 
 QUERY_CHARACTERS_MAX: Final = 64 * 1024
 """Other processes see so much of a statement's text."""
@@ -52,8 +53,8 @@ def _activity(session: Process, characters_max: int | None) -> Activity:
         database=session.database,
         user=session.user,
         application_name=session.settings.show("application_name"),
-        client_addr=session.client or None,
-        client_port=None,
+        client_addr=session.origin.host or None,
+        client_port=session.origin.port or None,
         state=session.state,
         query=session.query[:characters_max],
         backend_start=session.started_us - UNIX_EPOCH_TO_2000_US,
@@ -61,14 +62,15 @@ def _activity(session: Process, characters_max: int | None) -> Activity:
         query_start=session.statement_us - UNIX_EPOCH_TO_2000_US,
         state_change=session.state_us - UNIX_EPOCH_TO_2000_US,
         number=number,
-        ssl=session.settings.show("ssl") == "on",
+        ssl=session.origin.tls,
     )
 
 
 async def _doing(instance: Instance, asker: int) -> Doing:
     limit = None if asker in instance.sessions else QUERY_CHARACTERS_MAX
+    sessions = list(instance.node_sessions().items())
     return Doing(
-        [(_activity(one, limit), instance.transaction_of(pid)) for pid, one in each(list(instance.sessions.items()))],
+        [(_activity(one, limit), instance.transaction_of(pid)) for pid, one in each(sessions)],
         {wait.txn: wait.kind for wait in instance.advisory.waits.numbered.values()},
     )
 
@@ -89,7 +91,12 @@ async def _counters(instance: Instance, _: None) -> Counters:
     return Counters(relations, instance.telemetry.committed_in, instance.telemetry.rolled_back_in)
 
 
+async def _samples(instance: Instance, _: None) -> list[Sample]:
+    return list(instance.telemetry.samples)
+
+
+SAMPLES: Final = Question("samples", NOTHING, list[Sample], _samples)
 DOING: Final = Question("doing", int, Doing, _doing)
 PROGRESSING: Final = Question("progressing", NOTHING, Progressing, _progressing)
 COUNTERS: Final = Question("counters", NOTHING, Counters, _counters)
-QUESTIONS: Final = (DOING, PROGRESSING, COUNTERS)
+QUESTIONS: Final = (DOING, PROGRESSING, COUNTERS, SAMPLES)

@@ -8,6 +8,7 @@ from typing import Final
 from shardforge.ids import TxnId
 from shardforge.shard.calls import NOTHING
 from shardforge.sql.session.cluster.survey import Question
+from shardforge.sql.session.cluster.system_settings import RELOAD
 from shardforge.sql.session.instance import Instance
 
 ENDING_SECONDS: Final = 1.0
@@ -48,6 +49,10 @@ class Backends:
         """How many sessions a role has."""
         return sum(await _OF_ROLE.ask_all(self._instance, user))
 
+    async def reload(self) -> bool:
+        """Have every process read its configuration again; whether all could."""
+        return all(await RELOAD.ask_all(self._instance, None))
+
     async def inbox_usage(self) -> float:
         """How full the fullest inbox of notifications is, from 0 to 1."""
         return max(await _USAGE.ask_all(self._instance, None))
@@ -64,13 +69,13 @@ class Backends:
 
 
 async def _identity(instance: Instance, process_id: int) -> list[tuple[str, int]]:
-    session = instance.sessions.get(process_id)
+    session = instance.node_sessions().get(process_id)
     return [] if session is None else [(session.user, session.statement_us)]
 
 
 async def _interrupt(instance: Instance, order: tuple[int, str, int, bool]) -> bool:
     process_id, user, statement_us, terminate = order
-    session = instance.sessions.get(process_id)
+    session = instance.node_sessions().get(process_id)
     if session is None or session.user != user:
         return False
     if not terminate and session.statement_us != statement_us:  # a late message must not cancel a later statement

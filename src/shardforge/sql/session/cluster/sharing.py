@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from shardforge.sql.session.cluster import activity, backends, lock_view
+from shardforge.sql.session.cluster import activity, backends, lock_view, statements
 from shardforge.sql.session.cluster.advisory_client import AdvisoryClient
 from shardforge.sql.session.cluster.notifications import ClusterChannels
+from shardforge.sql.session.cluster.system_settings import RELOAD, follow_settings
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.deadlock import DeadlockSearch
 from shardforge.txn.store import Store
@@ -21,5 +22,6 @@ def share(instance: Instance, store: Store) -> None:
     instance.deadlocks = DeadlockSearch(store.coordinator, membership)
     _ = instance.spawn(instance.deadlocks.run())
     store.while_controller(partial(instance.advisory.control, store))
-    for question in (*activity.QUESTIONS, *backends.QUESTIONS, lock_view.LOCKS):
+    follow_settings(instance, membership)
+    for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, RELOAD):
         question.serve(instance, membership)

@@ -15,8 +15,8 @@ from shardforge.sql.ddl import execute_ddl
 from shardforge.sql.ddl.set_clauses import constant, value_of
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.session import temporary
-from shardforge.sql.session.commands import call as calling
 from shardforge.sql.session.commands import (
+    alter_system,
     concurrently,
     explain,
     materialized,
@@ -26,6 +26,7 @@ from shardforge.sql.session.commands import (
     set_constraints,
     shard_view,
 )
+from shardforge.sql.session.commands import call as calling
 from shardforge.sql.session.commands.ddl_context import begin_ddl
 from shardforge.sql.session.copy import statement as copying
 from shardforge.sql.session.leftovers import forget_leftovers
@@ -351,6 +352,7 @@ _TABLE: dict[str, Run] = {
     "VariableSetStmt": _set,
     "VariableShowStmt": _show,
     "ConstraintsSetStmt": set_constraints.run,
+    "AlterSystemStmt": alter_system.run,
     "DiscardStmt": _discard,
     "ListenStmt": _listen,
     "UnlistenStmt": _unlisten,

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from typing import Any
 
+from shardforge.config.live import LiveConfig
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog.codec import Position
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -22,7 +23,6 @@ from shardforge.sql.catalog.relations import (
     RowLock,
     TableMetrics,
 )
-from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.execute.usage import Counts
@@ -95,21 +95,19 @@ class Introspection:
         waits: dict[int | None, str] = {txn: kind for doing in processes for txn, kind in doing.waits.items()}
         for doing in processes:
             for other, txn in doing.sessions:
-                yield other._replace(awaited_lock=waits.get(txn)) if self._may_watch(other.user) else _hidden(other)
+                watched = self.session.may_watch(other.user)
+                yield other._replace(awaited_lock=waits.get(txn)) if watched else _hidden(other)
 
     def progress(self) -> Iterator[tuple[int, Progress]]:
         """How far long statements are, of sessions that the user may watch."""
         for process in wait_here(PROGRESSING.ask_all(self.session.instance, None)):
             found: list[tuple[int, str, Progress]] = [*process.copies, *process.builds]
-            yield from ((pid, progress) for pid, user, progress in found if self._may_watch(user))
+            yield from ((pid, progress) for pid, user, progress in found if self.session.may_watch(user))
 
-    def _may_watch(self, user: str) -> bool:
-        """Whether the user may see what another's sessions do."""
-        access = self.session.access
-        if access is None or READ_ALL_STATS in access.roles:
-            return True
-        role = self.snapshot.role_named(user)
-        return role is not None and role.id in access.roles
+    @property
+    def live(self) -> LiveConfig:
+        """The node's configuration."""
+        return self.session.instance.live
 
     def _locks(self) -> LockView:
         if self._lock_view is None:

@@ -16,6 +16,7 @@ from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.plan_cache.tables_used import TableUse
+from shardforge.statement_figures import Tally
 
 PLAN_WEIGHT: Final = 100
 """The end of a short statement's plan takes as long as that of so many rows."""
@@ -51,6 +52,10 @@ class Prepared:
     """Frees the executable later, where the text is long."""
     cell_readers: tuple[tuple[int, CellReader], ...] = ()
     """In a plan that `values_plans` shares: for each constant, the number of a long VALUES and how that is read."""
+    origin: Prepared | None = None
+    """The cached statement whose plan it shares."""
+    tally: Tally | None = None
+    """Where its runs are counted, and those of the statements that share its plan."""
 
     @property
     def node(self) -> dict[str, Any]:

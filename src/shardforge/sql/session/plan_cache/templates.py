@@ -76,6 +76,11 @@ class TemplatePlan:
             constants,
             None,
             base.needs,
+            base.parameter_domains,
+            None,
+            None,
+            (),
+            base,
         )
 
 

@@ -31,7 +31,7 @@ def find(session: SessionState, text: str, marked: Marked) -> Prepared | None:
     constants = tuple([reader.read(lists[place].cells, session.settings) for place, reader in known.cell_readers])
     if None in constants:
         return None
-    return replace(known, statement=Statement(known.node, text), constants=constants)
+    return replace(known, statement=Statement(known.node, text), constants=constants, origin=known)
 
 
 def prepare(session: SessionState, statement: Statement, marked: Marked) -> Prepared | None:
@@ -53,4 +53,4 @@ def prepare(session: SessionState, statement: Statement, marked: Marked) -> Prep
     made = planned(Statement({next(iter(statement.node)): {}}, ""), bound, environment)
     made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in noted])
     session.instance.plans.put((template, session.where()), made)
-    return replace(made, statement=Statement(made.node, statement.text), constants=constants)
+    return replace(made, statement=Statement(made.node, statement.text), constants=constants, origin=made)

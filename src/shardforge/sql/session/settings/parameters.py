@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from shardforge.config.live import SYSTEM_KEYS
+from shardforge.config.sections import Config, value_of
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
@@ -253,7 +255,10 @@ _TABLE = [
     Parameter("lc_numeric", "C", _one_of("C")),
     Parameter("lc_time", "C", _one_of("C")),
     _like_postgresql("lock_timeout", "0"),
+    Parameter("log_connections", "off", switch, read_only=True),
     Parameter("log_level", "info", _one_of("debug", "info", "warning", "error")),
+    _like_postgresql("log_min_duration_statement", "-1"),
+    _like_postgresql("log_statement", "none"),
     _like_postgresql("maintenance_work_mem", "64MB"),
     Parameter("max_connections", "100", _any, read_only=True),
     Parameter("max_identifier_length", "63", _any, read_only=True),
@@ -285,6 +290,7 @@ _TABLE = [
     Parameter("ssl", "off", switch, read_only=True),
     Parameter("standard_conforming_strings", "on", switch, reported=True),
     _like_postgresql("statement_timeout", "0"),
+    Parameter("superuser_reserved_connections", "3", _any, read_only=True),
     Parameter("synchronize_seqscans", "on", switch),
     _like_postgresql("synchronous_commit", "on"),
     Parameter("tcp_keepalives_count", "0", _integer(0, 127)),
@@ -304,6 +310,16 @@ _TABLE = [
     Parameter("xmloption", "content", _one_of("content", "document")),
     Parameter("zero_damaged_pages", "off", _only_off),
 ]
+
+
+def shown_value(value: object) -> str:
+    """A value of the configuration as SHOW gives it."""
+    return ("on" if value else "off") if isinstance(value, bool) else str(value)
+
+
+SHOWN_KEYS = sorted(SYSTEM_KEYS - {"security.rules"})
+"""The keys of the configuration that SHOW knows. Only superusers see the rules, in pg_hba_file_rules."""
+_TABLE += [Parameter(name, shown_value(value_of(Config(), name)), _any, read_only=True) for name in SHOWN_KEYS]
 
 PARAMETERS: dict[str, Parameter] = {p.name.lower(): p for p in _TABLE}
 PARAMETERS.update({name: _like_postgresql(name, default) for name, default in ignored_parameters.DEFAULTS.items()})

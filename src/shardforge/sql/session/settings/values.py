@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
@@ -61,6 +62,10 @@ class Settings:
         """Whether a table owner's code runs for this session's user: see `session.settings.restricted`."""
         self.changed: set[str] = set()
         """Names changed since the connection last reported them."""
+        self.inherited: Mapping[str, str] | None = None
+        """The defaults of the cluster, for a client's session. The node's own sessions do not follow them."""
+        self.chosen: frozenset[str] = frozenset()
+        """The names whose defaults its role, its database or its client have given."""
         self._refresh()
 
     @property
@@ -88,6 +93,9 @@ class Settings:
         self.client_encoding = current["client_encoding"]
         self.extra_float_digits = int(current["extra_float_digits"])
         self.statement_timeout_ms = milliseconds(current["statement_timeout"])
+        slow = current["log_min_duration_statement"]
+        self.slow_seconds = math.inf if slow == "-1" else milliseconds(slow) / 1000
+        self.logs_statements = current["log_statement"] != "none"
         self.backslashes_escape = current["standard_conforming_strings"] == "off"
         self.planner_off = current["shardforge.planner_off"]
         self.columnar = current["shardforge.columnar"] == "on"
@@ -263,6 +271,21 @@ class Settings:
         name = _lowered(name)
         self._session[name] = self._current[name] = self._reset[name] = value
         self.changed.add(name)
+        self._refresh()
+
+    def inherit(self, defaults: Mapping[str, str]) -> None:
+        """Follow new defaults of the cluster, outside any transaction. What the session has SET stays."""
+        before = self.inherited
+        if before is None:
+            return
+        self.inherited = defaults
+        for name in sorted({*before, *defaults} - self.chosen):
+            if before.get(name) != defaults.get(name):
+                value = defaults.get(name, PARAMETERS[name].default if name in PARAMETERS else "")
+                if self._session.get(name, "") == self._reset.get(name, ""):
+                    self._session[name] = self._current[name] = value
+                    self.changed.add(name)
+                self._reset[name] = value
         self._refresh()
 
     def adopt_transaction_defaults(self, *, reads_only: bool) -> None:

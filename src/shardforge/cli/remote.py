@@ -1,0 +1,213 @@
+"""How every command names its server, its user and its TLS, and how it reaches that server."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import os
+import random
+from collections.abc import Callable
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+
+import typer
+
+from shardforge.cli.output import fail
+from shardforge.config import Config, ConfigError, SecurityConfig, join_address, load, split_address
+from shardforge.config.values import addresses, is_wildcard
+from shardforge.errors import DatabaseError, NetworkError
+from shardforge.ids import NodeId
+
+if TYPE_CHECKING:
+    from shardforge.client.calls import Target
+
+T = TypeVar("T")
+
+DEFAULT_HOST = "127.0.0.1:5432"
+DEFAULT_USER = "shardforge"
+ASK_SECONDS = 6.0
+_PANEL = "Server"
+_SECURITY = "SHARDFORGE_SECURITY_"
+
+logging.getLogger("shardforge").addHandler(logging.NullHandler())  # the error says it all
+
+_group_config: ContextVar[Path | None] = ContextVar("config", default=None)
+
+
+@dataclass(frozen=True, slots=True)
+class Remote:
+    """A server, and how to prove oneself to it. Fields are empty where nothing was said."""
+
+    host: str = ""
+    """One address, or several with commas between them."""
+    user: str = ""
+    tls: Path | bool = False
+    """The authority to trust; True: those of the system."""
+    certificate: tuple[Path, Path] | None = None
+    """The user's, and its key."""
+    node: SecurityConfig = field(default_factory=SecurityConfig)
+    """The certificates of a node, with which a command needs no password."""
+    key: str = ""
+    """The cluster key, which does the same."""
+
+    def target(self) -> Target:
+        """For a client of gRPC."""
+        from shardforge.client.calls import Target  # loads gRPC
+
+        user, password = self.user or DEFAULT_USER, os.environ.get("PGPASSWORD")
+        return Target(self.host or DEFAULT_HOST, user, password, "", self.tls, self.certificate)
+
+    def dsn(self, given: str | None = None) -> str:
+        """For a driver of PostgreSQL. The options win over a connection string that is `given`."""
+        from psycopg.conninfo import make_conninfo
+
+        options: dict[str, Any] = {} if given else {"user": DEFAULT_USER, "dbname": DEFAULT_USER}
+        if self.host or not given:
+            hosts, ports = zip(*map(split_address, (self.host or DEFAULT_HOST).split(",")), strict=True)
+            options |= {"host": ",".join(hosts), "port": ",".join(map(str, ports))}
+        if self.user:
+            options["user"] = self.user
+        if self.tls:
+            options |= {"sslmode": "verify-full", "sslrootcert": "system" if self.tls is True else str(self.tls)}
+        if self.certificate is not None:
+            options |= {"sslcert": str(self.certificate[0]), "sslkey": str(self.certificate[1])}
+        return make_conninfo(given or "", **options)
+
+    def ask(self, method: str, body: bytes = b"", seconds: float = ASK_SECONDS) -> bytes:
+        """The answer to a request about the cluster. Raises DatabaseError.
+
+        It is put as nodes put theirs, which needs no login and so works without a majority. Where that is refused, it
+        is put as a superuser.
+        """
+        if self.node.tls_ca or not self.tls:
+            try:
+                return asyncio.run(self._ask_as_node(method, body, seconds))
+            except NetworkError as error:
+                if error.sqlstate != "42501" or not (self.target().password or self.certificate):
+                    raise
+        return self._ask_as_user(method, body, seconds)
+
+    async def _ask_as_node(self, method: str, body: bytes, seconds: float) -> bytes:
+        from shardforge.cluster.key import ClusterKey  # other commands need none of it
+        from shardforge.server.peer.network import PeerNetwork
+        from shardforge.server.tls import peer_contexts
+
+        network = PeerNetwork(NodeId(0), "", random.Random(), peer_contexts(self.node))
+        network.use_key(ClusterKey(self.key))
+        try:
+            *others, last = (self.host or DEFAULT_HOST).split(",")
+            for host in others:
+                if await _answers(network.ask(host, "who", b"", seconds)):
+                    return await network.ask(host, method, body, seconds)
+            return await network.ask(last, method, body, seconds)
+        except NetworkError as error:
+            if "demands TLS" in error.message:
+                error.hint = "Give --certs or --tls-ca, or a node's --config."
+            raise
+        finally:
+            await network.close()
+
+    def _ask_as_user(self, method: str, body: bytes, seconds: float) -> bytes:
+        import json
+
+        from shardforge.client import Client  # loads gRPC
+
+        with Client(self.target()) as client:
+            if method == "status":
+                return json.dumps(client.status(timeout=seconds)).encode()
+            return client.operate(method, body, timeout=seconds)
+
+
+async def _answers(call: Any) -> bool:
+    try:
+        await call
+    except NetworkError as error:
+        return error.sqlstate != "08006"
+    return True
+
+
+def remote_of(
+    host: Annotated[
+        str, typer.Option(help="HOST[:PORT] of any node; the default is 127.0.0.1:5432.", rich_help_panel=_PANEL)
+    ] = "",
+    user: Annotated[str, typer.Option(help="The role; PGPASSWORD has its password.", rich_help_panel=_PANEL)] = "",
+    tls_ca: Annotated[
+        Path | None, typer.Option(help="Use TLS, and trust the authority in this file.", rich_help_panel=_PANEL)
+    ] = None,
+    certs: Annotated[
+        Path | None, typer.Option(help="Use TLS with a folder of `shardforge cert`.", rich_help_panel=_PANEL)
+    ] = None,
+    config: Annotated[
+        Path | None, typer.Option(help="A node's shardforge.toml, for its address and TLS.", rich_help_panel=_PANEL)
+    ] = None,
+) -> Remote:
+    """The server that the options name. Raises DatabaseError."""
+    file = config or _group_config.get()
+    environment = {name: value for name, value in os.environ.items() if file or name.startswith(_SECURITY)}
+    settings = load(file, environment, {})
+    security = settings.security
+    try:
+        host = addresses(host) or (_address_in(settings) if file else "")
+    except ValueError:
+        raise ConfigError(f'--host {host}: expected an address like "10.0.0.1" or "10.0.0.1:5432"') from None
+    certificate = None
+    if certs is not None:
+        tls_ca = tls_ca or certs / "ca.crt"
+        own = certs / f"client.{user or DEFAULT_USER}.crt"
+        certificate = (own, own.with_suffix(".key")) if own.exists() else None
+        if (certs / "node.key").exists():
+            security = load(None, {}, {("security", "certs"): str(certs)}).security
+    if tls_ca is not None and not os.access(tls_ca, os.R_OK):
+        raise ConfigError(f"{tls_ca}: cannot be read")
+    tls = tls_ca or (Path(security.tls_ca) if security.tls_ca and (file or security.certs) else False)
+    return Remote(host, user, tls, certificate, security, _key_in(settings) if file else "")
+
+
+def _address_in(settings: Config) -> str:
+    cluster = settings.cluster
+    host, port = split_address(cluster.bind_address)
+    if cluster.advertise_address and settings.security.tls_ca:
+        return cluster.advertise_address  # its certificate is sure to name that
+    return join_address(("::1" if ":" in host else "127.0.0.1") if is_wildcard(host) else host, port)
+
+
+def _key_in(settings: Config) -> str:
+    from shardforge.storage.layout import DataDirectory  # other commands need none of it
+
+    try:
+        return DataDirectory.key_in(Path(settings.cluster.data_directory))[0]
+    except (PermissionError, DatabaseError):  # a password may do instead
+        return ""
+
+
+def with_remote(command: Callable[..., T]) -> Callable[..., T]:
+    """Give a command the options of `remote_of` in place of its parameter `remote`."""
+    shared = inspect.signature(remote_of, eval_str=True).parameters
+    own = [one for one in inspect.signature(command, eval_str=True).parameters.values() if one.name != "remote"]
+
+    @wraps(command)
+    def run(**given: Any) -> T:
+        try:
+            remote = remote_of(**{name: given.pop(name) for name in shared})
+            return command(remote=remote, **given)
+        except DatabaseError as error:
+            fail(error)
+
+    parameters = [one.replace(kind=inspect.Parameter.KEYWORD_ONLY) for one in (*own, *shared.values())]
+    run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]  # typer reads it
+    run.__annotations__ = {one.name: one.annotation for one in parameters}
+    return run
+
+
+def config_before_command(config: Annotated[Path | None, typer.Option(hidden=True)] = None) -> None:
+    """Of a group of commands: `--config` may also stand before the command."""
+    _group_config.set(config)
+
+
+def with_tls(remote: Remote, tls: Path | bool | None) -> Remote:
+    """The server after `--tls`, which some commands have from earlier releases."""
+    return replace(remote, tls=remote.tls or tls or False)

@@ -1,0 +1,145 @@
+"""Reads the configuration from its sources, and refuses what is unknown or wrong."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Mapping
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any, Final
+
+from shardforge.config.login_rules import RuleError
+from shardforge.config.sections import Config, SecurityConfig
+from shardforge.errors import QueryError
+
+CERTIFICATE_FILES: Final = {
+    "tls_certificate": "node.crt",
+    "tls_key": "node.key",
+    "tls_ca": "ca.crt",
+    "tls_client_ca": "client-ca.crt",
+}
+"""The files in the folder `security.certs`, by the keys that they stand for."""
+
+
+class ConfigError(QueryError):
+    """A configuration that cannot be used; `str` names the source, the key, the value and what was expected."""
+
+    prefix = "Configuration error: "
+    default_sqlstate = "F0000"
+
+
+def load(
+    file: Path | None = None,
+    environment: Mapping[str, str] | None = None,
+    flags: Mapping[tuple[str, str], Any] | None = None,
+) -> Config:
+    """The configuration from all four sources. Raises ConfigError on the first thing that is wrong."""
+    given: list[tuple[str, str, str, Any]] = []
+    if file is not None:
+        given += [(str(file), *key, value) for key, value in _read_file(file).items()]
+    for variable, value in sorted((environment or {}).items()):
+        if variable.startswith("SHARDFORGE_"):
+            section, _, name = variable.removeprefix("SHARDFORGE_").lower().partition("_")
+            given.append((f"environment variable {variable}", section, name, value))
+    given += [("command line", *key, value) for key, value in (flags or {}).items()]
+    config = Config()
+    for source, section, name, value in given:
+        config = with_value(config, source, section, name, value)
+    named = {name for _, section, name, _ in given if section == "security"}
+    implied = {name: value for name, value in _implied(config.security).items() if name not in named}
+    return checked_together(replace(config, security=replace(config.security, **implied)))
+
+
+def _implied(security: SecurityConfig) -> dict[str, Any]:
+    """The defaults that other keys bring with them."""
+    found: dict[str, Any] = {}
+    if security.password or security.password_file:
+        found["authentication"] = "scram-sha-256"  # through a proxy on the machine, everybody comes from loopback
+    if security.certs:
+        folder = Path(security.certs)
+        found |= {key: str(folder / name) for key, name in CERTIFICATE_FILES.items()} | {"tls_required": True}
+    return found
+
+
+def first_password(security: SecurityConfig) -> str:
+    """The password for a superuser that has none, or "". Raises ConfigError."""
+    if not security.password_file:
+        return security.password
+    setting = f"security.password_file = {security.password_file!r}"
+    try:
+        password = Path(security.password_file).read_text(encoding="utf-8-sig").rstrip("\r\n")
+    except (OSError, UnicodeDecodeError) as error:
+        raise ConfigError(f"{setting} cannot be read: {error}") from error
+    if not password or "\n" in password:
+        raise ConfigError(f"{setting}: expected one line with the password")
+    return password
+
+
+def _read_file(file: Path) -> dict[tuple[str, str], Any]:
+    try:
+        document = tomllib.loads(file.read_text(encoding="utf-8"))
+    except OSError as error:
+        raise ConfigError(f"{file}: cannot be read: {error.strerror}") from error
+    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        raise ConfigError(f"{file}: not valid TOML: {error}") from error
+    values: dict[tuple[str, str], Any] = {}
+    for section, table in document.items():
+        if not isinstance(table, dict):
+            raise ConfigError(f'{file}: "{section}" stands outside a section; expected one of {_section_names()}')
+        for name, value in table.items():
+            values[section, name] = value
+    return values
+
+
+def _section_names() -> str:
+    return ", ".join(f"[{section.name}]" for section in fields(Config))
+
+
+def with_value(config: Config, source: str, section: str, name: str, value: Any) -> Config:
+    """The configuration with one more value. Raises ConfigError."""
+    part = getattr(config, section, None) if section in {f.name for f in fields(Config)} else None
+    if part is None:
+        raise ConfigError(f"{source}: unknown section [{section}]; expected one of {_section_names()}")
+    known = {f.name: f for f in fields(part)}
+    if name not in known:
+        raise ConfigError(f"{source}: unknown key {section}.{name}; expected one of {', '.join(sorted(known))}")
+    metadata = known[name].metadata
+    try:
+        checked = metadata["check"](value)
+    except RuleError as error:
+        raise ConfigError(f"{source}: {section}.{name}: {error}") from None
+    except (ValueError, TypeError):
+        shown = "" if name == "password" else f" = {value!r}"
+        raise ConfigError(f"{source}: {section}.{name}{shown}: expected {metadata['expected']}") from None
+    return replace(config, **{section: replace(part, **{name: checked})})
+
+
+def checked_together(config: Config) -> Config:
+    """The configuration, if its keys fit each other. Raises ConfigError."""
+    raft = config.raft
+    if raft.heartbeat_interval_ms * 2 > raft.election_timeout_ms:
+        raise ConfigError(
+            f"raft.heartbeat_interval_ms = {raft.heartbeat_interval_ms}: expected at most half of "
+            f"raft.election_timeout_ms = {raft.election_timeout_ms}"
+        )
+    if raft.max_log_entries < raft.snapshot_interval_entries:
+        raise ConfigError(
+            f"raft.max_log_entries = {raft.max_log_entries}: expected at least "
+            f"raft.snapshot_interval_entries = {raft.snapshot_interval_entries}"
+        )
+    if config.cluster.processes != 1 and config.storage.engine == "memory":
+        raise ConfigError(f'cluster.processes = {config.cluster.processes}: expected 1 with storage.engine = "memory"')
+    if config.replication.factor % 2 == 0:
+        raise ConfigError(f"replication.factor = {config.replication.factor}: expected an odd integer from 1 to 9")
+    security = config.security
+    if bool(security.tls_certificate) != bool(security.tls_key):
+        raise ConfigError("security.tls_certificate and security.tls_key: expected both or neither")
+    if security.tls_ca and not security.tls_certificate:
+        raise ConfigError("security.tls_ca: expected security.tls_certificate and security.tls_key")
+    if security.tls_client_ca and not security.tls_certificate:
+        raise ConfigError("security.tls_client_ca: expected security.tls_certificate and security.tls_key")
+    if security.password and security.password_file:
+        raise ConfigError("security.password and security.password_file: expected only one of them")
+    if security.tls_required and not security.tls_certificate:
+        raise ConfigError("security.tls_required = true: expected security.tls_certificate and security.tls_key")
+    return config

@@ -1,0 +1,544 @@
+"""Every key of the configuration, with its default, its check, and how it changes while a node runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, fields
+from typing import Any, Final
+
+from shardforge.config import values
+from shardforge.config.login_rules import AUTHENTICATIONS, Rule, checked_rules, rules_in
+from shardforge.config.values import MIB
+from shardforge.resources import core_count, memory_bytes
+
+RESTART: Final = "restart"
+RELOAD: Final = "reload"
+"""SIGHUP reads the key again."""
+SYSTEM: Final = "system"
+"""So it does, and ALTER SYSTEM sets it for all nodes."""
+AUTO_PORT: Final = -1
+SECRET: Final = "a secret text"
+
+_SECONDS = values.integer(1, 86_400), "an integer from 1 to 86400"
+
+
+def key(default: Any, check: Callable[[Any], Any], expected: str, doc: str, changes: str = RESTART) -> Any:
+    """A configuration key. `check` returns the value to keep, or raises ValueError."""
+    metadata = {"check": check, "expected": expected, "doc": doc, "changes": changes}
+    return field(default=default, metadata=metadata, repr=expected is not SECRET)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterConfig:
+    """The node's identity and addresses."""
+
+    name: str = key("shardforge", values.name, "a name: a letter, then letters, digits, _ or -", "Name of the cluster.")
+    node_id: int = key(
+        0,
+        values.integer(0, 65535),
+        "an integer from 0 to 65535",
+        "This node's id. 0: the cluster chooses one. Never use an id twice.",
+    )
+    bind_address: str = key(
+        "127.0.0.1:5432",
+        values.address,
+        'text like "127.0.0.1:5432"',
+        "Where clients connect; port 0 picks a free one.",
+    )
+    advertise_address: str = key(
+        "",
+        lambda v: v if v == "" else values.address(v),
+        'text like "10.0.0.5:5432", or ""',
+        "Where other nodes reach this one. Empty: its entry in join, bind_address, or its address on the way to them.",
+    )
+    observer: bool = key(
+        False,
+        values.flag,
+        "true or false",
+        "Join as an observer, which holds every shard and never votes. It counts only when the node joins.",
+    )
+    locality: str = key(
+        "",
+        values.locality,
+        'tags like "zone=a,host=h1", each key once, or ""',
+        "The node's place, the widest first, such as zone=a,host=h1. Replicas are kept in different places.",
+    )
+    data_directory: str = key("./data", values.text, "a folder", "Everything this node keeps.")
+    processes: int = key(
+        1,
+        lambda v: 0 if v == "auto" else values.integer(0, 64)(v),
+        'an integer from 0 to 64, or "auto"',
+        'How many processes run SQL on this machine, each on a core of its own. 0 or "auto": half of the cores.',
+    )
+    join: str = key(
+        "",
+        values.addresses,
+        'addresses like "10.0.0.1:5432,10.0.0.2:5432", or ""',
+        "Nodes of the cluster. New nodes that are all in this list, and all have it, found the cluster together.",
+    )
+    unready_sec: float = key(
+        3,
+        values.fraction(0, 3600),
+        "a number from 0 to 3600",
+        "A stopping node whose /readyz is watched answers it with 503 for so long, and serves on.",
+        SYSTEM,
+    )
+    drain_sec: float = key(
+        0,
+        values.fraction(0, 3600),
+        "a number from 0 to 3600",
+        "It then waits at most so long for pools to close their connections, before it ends them.",
+        SYSTEM,
+    )
+    alter_system: bool = key(
+        True,
+        values.flag,
+        "true or false",
+        "false: this node ignores ALTER SYSTEM. That is the way back in when a setting has locked everybody out.",
+        RELOAD,
+    )
+
+    @property
+    def seeds(self) -> list[str]:
+        """The addresses of `join`."""
+        return self.join.split(",") if self.join else []
+
+    @property
+    def processes_used(self) -> int:
+        """`processes`, or what it stands for."""
+        return self.processes or max(core_count() // 2, 1)
+
+
+@dataclass(frozen=True, slots=True)
+class RaftConfig:
+    """Timing and log keeping of the shards' Raft groups."""
+
+    election_timeout_ms: int = key(
+        150,
+        values.integer(10, 60_000),
+        "an integer from 10 to 60000",
+        "A follower that hears nothing from its leader for this long starts an election.",
+    )
+    heartbeat_interval_ms: int = key(
+        50,
+        values.integer(5, 10_000),
+        "an integer from 5 to 10000, below half of election_timeout_ms",
+        "How often a leader tells its followers that it is alive. An idle shard does so half as often.",
+    )
+    snapshot_interval_entries: int = key(
+        10_000,
+        values.integer(100, 10**9),
+        "an integer from 100 to 1000000000",
+        "A shard's data is written to its files after this many log entries, so that the log can be cut.",
+    )
+    max_log_entries: int = key(
+        100_000,
+        values.integer(1000, 10**9),
+        "an integer from 1000 to 1000000000, not below snapshot_interval_entries",
+        "A shard's log is cut when it holds more entries than this.",
+    )
+    max_snapshot_rate: int = key(
+        64 * MIB,
+        values.size(4 * MIB),
+        'a size like "64MB", 4MB or more',
+        "Bytes a second that a node accepts, on average, when replicas are copied to it.",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class StorageConfig:
+    """How bytes are kept."""
+
+    engine: str = key(
+        "rocksdb",
+        values.choice("rocksdb", "memory"),
+        '"rocksdb" or "memory"',
+        '"memory" loses everything when the node stops.',
+    )
+    compression: str = key(
+        "lz4",
+        values.choice("none", "lz4", "zstd", "snappy"),
+        '"none", "lz4", "zstd" or "snappy"',
+        "How data files are compressed.",
+    )
+    block_cache_size: int = key(
+        256 * MIB,
+        values.size(MIB),
+        'a size like "256MB", 1MB or more',
+        "Cache of a node, shared by all its shards: half for file blocks, half for rows.",
+    )
+    write_buffer_size: int = key(
+        64 * MIB,
+        values.size(MIB),
+        'a size like "64MB", 1MB or more',
+        "Memory for writes that are not yet in files, shared by all shards of a node.",
+    )
+    gc_retention_sec: int = key(
+        600,
+        values.integer(1, 30 * 86400),
+        "an integer from 1 to 2592000",
+        "Old row versions are kept this long. Stale reads reach no further back.",
+    )
+    scrub_rate: int = key(
+        0,
+        values.size(0),
+        'a size like "1MB"',
+        "Bytes a second that are read to find damaged files. 0: as many as read everything once a week.",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicationConfig:
+    """Copies of each shard."""
+
+    factor: int = key(
+        3,
+        values.integer(1, 9),
+        "an odd integer from 1 to 9",
+        "Voting replicas of each shard, as soon as there are that many nodes.",
+        SYSTEM,
+    )
+    down_after_sec: int = key(60, *_SECONDS, "A node that does not answer for this long is replaced by others.", SYSTEM)
+    consistency_level: str = key(
+        "strong",
+        values.choice("strong", "bounded", "eventual"),
+        '"strong", "bounded" or "eventual"',
+        "How old data may be. With bounded or eventual, every node answers read-only sessions itself.",
+        SYSTEM,
+    )
+    max_staleness_ms: int = key(
+        10_000,
+        values.integer(1, 86_400_000),
+        "an integer from 1 to 86400000",
+        "How old the data of a bounded read may be.",
+    )
+    async_replication: bool = key(
+        False,
+        values.flag,
+        "true or false",
+        "Answer COMMIT when the leader's own disk has it. Losing that node may then lose its last commits.",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ShardingConfig:
+    """How the key space is cut."""
+
+    strategy: str = key(
+        "range",
+        values.choice("hash", "range"),
+        '"hash" or "range"',
+        "How rows of new tables are placed, unless the table says otherwise.",
+    )
+    initial_shard_count: int = key(
+        1, values.integer(1, 64), "an integer from 1 to 64", "Shards made at the first start, besides the meta shard."
+    )
+    max_shard_size: int = key(
+        512 * MIB,
+        values.size(MIB),
+        'a size like "512MB", 1MB or more',
+        "A larger shard is split in two while it serves.",
+        SYSTEM,
+    )
+    max_shard_load: int = key(
+        2500,
+        values.integer(0, 1_000_000),
+        "an integer from 0 to 1000000",
+        "One of several shards is split above so many requests a second. 0: no shard is split for its load.",
+        SYSTEM,
+    )
+    merge_after_sec: int = key(
+        300,
+        values.integer(0, 86_400),
+        "an integer from 0 to 86400",
+        "Neighbours that stay small for this long become one shard, unless they were split by hand. 0: never.",
+        SYSTEM,
+    )
+    rest_sec: int = key(
+        60, *_SECONDS, "A shard that was split, merged or moved rests so long. A step that spreads load is not undone."
+    )
+    rebalance_threshold: float = key(
+        0.2,
+        values.fraction(0.01, 1.0),
+        "a number from 0.01 to 1",
+        "Shards move when a node's bytes or work are off by more than this share of the average.",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class SqlConfig:
+    """Limits of sessions."""
+
+    query_timeout_sec: float = key(
+        0, values.fraction(0, 86400), "a number from 0 to 86400", "The default of statement_timeout. 0: none.", SYSTEM
+    )
+    max_connections: int = key(
+        100, values.integer(1, 10_000), "an integer from 1 to 10000", "More are refused (53300).", SYSTEM
+    )
+    superuser_reserved_connections: int = key(
+        3,
+        values.integer(0, 10_000),
+        "an integer from 0 to 10000",
+        "So many sessions of superusers get in although others have used up max_connections.",
+        SYSTEM,
+    )
+    statement_cache_size: int = key(
+        1000, values.integer(0, 100_000), "an integer from 0 to 100000", "How many statements keep their plans."
+    )
+    slow_statement_ms: int = key(
+        1000,
+        values.integer(-1, 86_400_000),
+        "an integer from -1 to 86400000",
+        "The default of log_min_duration_statement: longer statements go to query.log. -1: none, 0: all.",
+        SYSTEM,
+    )
+    work_memory: int = key(
+        256 * MIB,
+        values.size(MIB),
+        'a size like "256MB", 1MB or more',
+        "Memory that one statement may use. Beyond it, sorts, joins and groups go on with temporary files.",
+    )
+    transaction_memory: int = key(
+        0,
+        values.size_or_none(16 * MIB),
+        'a size like "2GB", 16MB or more, or 0',
+        "Memory for the uncommitted writes of all sessions (53200 beyond it). 0: half of the machine's.",
+    )
+
+    transaction_stream_size: int = key(
+        32 * MIB,
+        values.size(MIB),
+        'a size like "32MB", 1MB or more',
+        "Uncommitted writes of a transaction beyond this size go to their shards before the commit.",
+    )
+    auto_analyze: bool = key(
+        True,
+        values.flag,
+        "true or false",
+        "Whether the statistics of tables are sampled and renewed in the background. ANALYZE works in any case.",
+    )
+    python_functions: bool = key(
+        False,
+        values.flag,
+        "true or false",
+        "Whether superusers may make functions in Python. Such a function may do what the node's user may.",
+    )
+
+    @property
+    def transaction_bytes(self) -> int:
+        """`transaction_memory`, or what it stands for."""
+        return self.transaction_memory or memory_bytes() // 2
+
+    @property
+    def stream_bytes(self) -> int:
+        """`transaction_stream_size`, or less where the memory is small."""
+        return min(self.transaction_stream_size, self.transaction_bytes // 4)
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnsConfig:
+    """The columnar copy that answers large queries."""
+
+    enabled: bool = key(True, values.flag, "true or false", "Whether large queries are answered from a columnar copy.")
+    rows_min: int = key(
+        5000,
+        values.integer(0, 2**31 - 1),
+        "an integer from 0 to 2147483647",
+        "A query that reads more rows than this goes on with columns, where it can.",
+    )
+    wait_ms: int = key(
+        0,
+        values.integer(0, 86_400_000),
+        "an integer from 0 to 86400000",
+        "How long such a query waits for tables that are not copied yet, even if rows would answer sooner.",
+    )
+    memory: int = key(
+        0,
+        values.size_or_none(64 * MIB),
+        'a size like "2GB", 64MB or more, or 0',
+        "Memory for the copy and its queries, which spill beyond it. 0: a quarter of the machine's.",
+    )
+    threads: int = key(
+        0,
+        values.integer(0, 1024),
+        "an integer from 0 to 1024",
+        "Threads for one large query. 0: one less than there are cores.",
+    )
+    spill_size: int = key(
+        10 * 1024 * MIB,
+        values.size(MIB),
+        'a size like "10GB", 1MB or more',
+        "Disk space for what does not fit into the memory, and as much again for temporary files of statements.",
+    )
+
+    @property
+    def memory_bytes(self) -> int:
+        """`memory`, or what it stands for."""
+        return self.memory or memory_bytes() // 4
+
+    @property
+    def threads_used(self) -> int:
+        """`threads`, or what it stands for."""
+        return self.threads or max(core_count() - 1, 1)
+
+
+@dataclass(frozen=True, slots=True)
+class VectorsConfig:
+    """The `hnsw` and `ivfflat` indexes."""
+
+    memory: int = key(
+        0,
+        values.size_or_none(MIB),
+        'a size like "2GB", 1MB or more, or 0',
+        "Memory for all vector indexes. Queries do without one that does not fit. 0: a quarter of the machine's.",
+    )
+
+    @property
+    def memory_bytes(self) -> int:
+        """`memory`, or what it stands for."""
+        return self.memory or memory_bytes() // 4
+
+
+@dataclass(frozen=True, slots=True)
+class SecurityConfig:
+    """The settings that decide who may connect, and how."""
+
+    authentication: str = key(
+        "trust-loopback",
+        values.choice(*AUTHENTICATIONS),
+        '"trust-loopback", "scram-sha-256" or "trust"',
+        "Who needs a password. trust-loopback: all but clients on this machine. A first password makes it everybody.",
+        SYSTEM,
+    )
+    rules: str = key(
+        "",
+        checked_rules,
+        "lines as in pg_hba.conf",
+        "Who may log in from where, and how, as in pg_hba.conf. Empty: authentication decides.",
+        SYSTEM,
+    )
+    password: str = key(
+        "", values.text, SECRET, "The first password: role shardforge gets it at the start, if it has none."
+    )
+    password_file: str = key("", values.text, 'a file, or ""', "A file that holds the first password.")
+    certs: str = key(
+        "",
+        values.text,
+        'a folder, or ""',
+        "A folder that `shardforge cert` has filled. It sets the five keys below, unless they are given.",
+        RELOAD,
+    )
+    tls_certificate: str = key(
+        "", values.text, 'a PEM file, or ""', "The server's certificate chain. Empty: no TLS.", RELOAD
+    )
+    tls_key: str = key("", values.text, 'a PEM file, or ""', "The certificate's private key.", RELOAD)
+    tls_ca: str = key(
+        "",
+        values.text,
+        'a PEM file, or ""',
+        "The authority that signs the nodes' certificates. With it, nodes use mutual TLS.",
+        RELOAD,
+    )
+    tls_client_ca: str = key(
+        "",
+        values.text,
+        'a PEM file, or ""',
+        "The authority that signs clients' certificates, for the method cert. It must be another than tls_ca.",
+        RELOAD,
+    )
+    tls_required: bool = key(False, values.flag, "true or false", "Refuse connections without TLS.", RELOAD)
+    cluster_key_file: str = key(
+        "",
+        values.text,
+        'a file, or ""',
+        "The secret with which a new node joins a cluster, or founds one. Empty: a new cluster makes its own.",
+    )
+    require_cluster_key: bool = key(
+        True,
+        values.flag,
+        "true or false",
+        "false: any machine that reaches a node may join, and may speak as a member.",
+    )
+
+    @property
+    def rules_in_force(self) -> tuple[Rule, ...]:
+        """`rules`, or those that `authentication` stands for."""
+        return rules_in(self.rules or AUTHENTICATIONS[self.authentication])
+
+
+@dataclass(frozen=True, slots=True)
+class MonitoringConfig:
+    """The settings of monitoring."""
+
+    metrics_port: int = key(
+        0,
+        lambda v: AUTO_PORT if v in ("auto", AUTO_PORT) else values.integer(0, 65535)(v),
+        'an integer from 0 to 65535, or "auto"',
+        'The port of the console, /metrics, /readyz and /livez. 0: off. "auto": the SQL port plus 3000, or a free one.',
+    )
+    log_level: str = key(
+        "info",
+        values.choice("debug", "info", "warning", "error"),
+        '"debug", "info", "warning" or "error"',
+        "How much system.log tells.",
+        SYSTEM,
+    )
+    log_statement: str = key(
+        "none",
+        values.choice("none", "ddl", "mod", "all"),
+        '"none", "ddl", "mod" or "all"',
+        "The default of log_statement: which statements go to query.log, however short they are.",
+        SYSTEM,
+    )
+    log_connections: bool = key(
+        False, values.flag, "true or false", "Whether each login goes to system.log, with its address.", SYSTEM
+    )
+    enable_tracing: bool = key(False, values.flag, "true or false", "Make an OpenTelemetry span of each statement.")
+    otlp_endpoint: str = key(
+        "",
+        values.text,
+        'a URL, or ""',
+        "Where spans are sent: a collector's address or a URL. Empty: see OTEL_EXPORTER_OTLP_ENDPOINT, or system.log.",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Config:
+    """Everything that can be set."""
+
+    cluster: ClusterConfig = ClusterConfig()
+    raft: RaftConfig = RaftConfig()
+    storage: StorageConfig = StorageConfig()
+    replication: ReplicationConfig = ReplicationConfig()
+    sharding: ShardingConfig = ShardingConfig()
+    sql: SqlConfig = SqlConfig()
+    columns: ColumnsConfig = ColumnsConfig()
+    vectors: VectorsConfig = VectorsConfig()
+    security: SecurityConfig = SecurityConfig()
+    monitoring: MonitoringConfig = MonitoringConfig()
+
+
+def entries(config: Config) -> list[tuple[str, str, Any, str]]:
+    """(section, key, value, documentation) of every key, in file order."""
+    return [
+        (section.name, item.name, getattr(part, item.name), item.metadata["doc"])
+        for section in fields(config)
+        for part in (getattr(config, section.name),)
+        for item in fields(part)
+    ]
+
+
+def keys_changed_by(*ways: str) -> list[str]:
+    """The keys that change in one of these ways, as "section.key"."""
+    return [
+        f"{section.name}.{item.name}"
+        for section in fields(Config)
+        for item in fields(getattr(Config(), section.name))
+        if item.metadata["changes"] in ways
+    ]
+
+
+def value_of(config: Config, name: str) -> Any:
+    """The value of "section.key"."""
+    section, _, item = name.partition(".")
+    return getattr(getattr(config, section), item)

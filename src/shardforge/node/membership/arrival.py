@@ -1,0 +1,129 @@
+"""A node's way into its cluster at a start: it is a member already, or it joins, or it founds one.
+
+A node whose disk is empty, or says that it is the only voter, would serve by itself. So it first listens for members
+that dial its address: they do so twice a second while they miss a node.
+"""
+
+from __future__ import annotations
+
+import logging
+import uuid
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from shardforge.cluster.founding import Presence, has_outgrown
+from shardforge.config import Config, ConfigError
+from shardforge.ids import NodeId
+from shardforge.node.agent import NodeAgent
+from shardforge.node.membership.discovery import WHO, find_cluster, survey
+from shardforge.node.membership.identity import LocalIdentity
+from shardforge.node.membership.own_address import OwnAddress
+from shardforge.ports import Clock
+from shardforge.server.peer.network import PeerNetwork
+from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.outgoing import PAUSE_SECONDS_MAX
+from shardforge.shard.calls import pack
+from shardforge.storage.layout import NodeIdentity
+
+CALLERS_SECONDS: Final = PAUSE_SECONDS_MAX + 0.15
+GREETING_SECONDS: Final = 0.05
+"""Connections that have waited for the start get so long to say whose they are."""
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class Arrival:
+    """One start of a node."""
+
+    def __init__(
+        self,
+        config: Config,
+        seeds: Sequence[str],
+        local: LocalIdentity,
+        network: PeerNetwork,
+        address: OwnAddress,
+        clock: Clock,
+        peering: Callable[[], NodeAgent | None],
+    ) -> None:
+        self._config = config
+        self._seeds = sorted(seeds)
+        self._local = local
+        self._network = network
+        self._address = address
+        self._clock = clock
+        self._peering = peering
+        self._run = uuid.uuid4().hex
+        network.serve_strangers(WHO.name, self._on_who)
+
+    def _presence(self, seeds: list[str]) -> Presence:
+        peering, network = self._peering(), self._network
+        controller = None if peering is None else peering.leading_node()
+        members = [] if peering is None else [node for node, _ in peering.book.nodes]
+        observer = self._config.cluster.observer
+        return Presence(self._run, seeds, observer, network.cluster_id, network.node, controller or NodeId(0), members)
+
+    async def _on_who(self, _standing: Standing, _body: bytes) -> bytes:
+        return pack(self._presence(self._seeds))
+
+    async def _ask(self, address: str) -> bytes:
+        return await self._network.ask(address, WHO.name, b"", WHO.seconds)
+
+    async def identity(self, known: NodeIdentity | None, listening_since: float | None) -> NodeIdentity:
+        """The node's identity. `listening_since` None: nobody may dial it yet. Raises DatabaseError."""
+        local, seeds = self._local, self._seeds
+        if local.machine is not None:
+            return known or await self._join(seeds)
+        if listening_since is not None and (local.votes_alone() if known else not seeds):
+            callers = await self._callers(listening_since)
+            seeds = await self._outgrown_by(known, [*seeds, *callers]) if known else callers
+            if seeds and known:
+                local.put_aside()
+                known, self._network.node, self._network.cluster_id = None, NodeId(0), ""
+            elif seeds:
+                log.warning("members of a cluster look for a node at this address, so this one joins them")
+        if known is not None:
+            if local.stored_address() in self._seeds:
+                self._address.note_listed(local.stored_address())
+            return known
+        if seeds:
+            decision = await find_cluster(self._ask, self._presence(seeds), self._clock)
+            if decision.listed:
+                self._address.note_listed(decision.listed)
+            if decision.members:
+                return await self._join(decision.members)
+            self._check_others_can_join()
+        return local.found(self._network)
+
+    async def _callers(self, listening_since: float) -> list[str]:
+        """The addresses of the members that have dialled this node."""
+        waited = self._clock.monotonic_ns() / 1e9 - listening_since
+        await self._clock.sleep(max(CALLERS_SECONDS - waited, GREETING_SECONDS))
+        if self._network.greetings_failed and not self._network.callers:  # they had given up, and come again
+            await self._clock.sleep(CALLERS_SECONDS)
+        return sorted(self._network.callers)
+
+    async def _outgrown_by(self, known: NodeIdentity, addresses: Sequence[str]) -> list[str]:
+        answers, _ = await survey(self._ask, set(addresses))
+        members = self._local.stored_members()
+        return sorted(at for at, one in answers.items() if has_outgrown(one, known.cluster_id, self._local.id, members))
+
+    def _check_others_can_join(self) -> None:
+        security = self._config.security
+        closed = security.password or security.password_file or security.tls_required
+        proof = security.tls_ca or self._local.key.secret or not security.require_cluster_key
+        if closed and not proof and len(self._seeds) > 1:
+            raise ConfigError(
+                "with a password or TLS, the other nodes could not join this one",
+                hint="Give all nodes --certs (see `shardforge cert`), or the same --cluster-key-file.",
+            )
+
+    async def _join(self, members: Sequence[str]) -> NodeIdentity:
+        await self._address.locate(members)
+        return await self._local.join(self._network, members, self._address(), self._run)
+
+    async def find_members(self) -> None:
+        """Look for members at the listed addresses, in case all of them have moved at once."""
+        answers, _ = await survey(self._ask, self._config.cluster.seeds)
+        for address, one in answers.items():
+            if one.cluster_id == self._network.cluster_id and one.node in self._network.nodes:
+                self._network.set_address(one.node, address, unless_connected=True)

@@ -1,0 +1,69 @@
+"""Finds the nodes at the addresses that a node was given, and at those of members that dial it (`cluster.founding`)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final
+
+from shardforge.cluster.founding import Decision, Presence, decide
+from shardforge.errors import DatabaseError, NetworkError
+from shardforge.ports import Clock
+from shardforge.shard.calls import NOTHING, Method, unpack
+
+WHO: Final = Method("who", NOTHING, Presence, 3.0)
+"""Asks who is at an address; open to anybody."""
+JOIN_SECONDS = 60.0
+PAUSE_SECONDS = 0.25
+
+Ask = Callable[[str], Awaitable[bytes]]
+"""Calls `WHO` at an address."""
+
+log = logging.getLogger("shardforge.cluster")
+
+
+async def survey(ask: Ask, addresses: Collection[str]) -> tuple[dict[str, Presence], dict[str, DatabaseError]]:
+    """Who has answered, and why the others have not."""
+    answers: dict[str, Presence] = {}
+    failures: dict[str, DatabaseError] = {}
+
+    async def ask_one(address: str) -> None:
+        try:
+            answers[address] = unpack(await ask(address), Presence)
+        except DatabaseError as error:
+            failures[address] = error
+
+    await asyncio.gather(*map(ask_one, addresses))
+    return answers, failures
+
+
+async def find_cluster(ask: Ask, own: Presence, clock: Clock) -> Decision:
+    """Wait until there are members to join, or this node is to found the cluster.
+
+    A node that is in its own list waits for ever. Raises NetworkError for another, and when all others refuse this one.
+    """
+    deadline, told = clock.monotonic_ns() + JOIN_SECONDS * 1e9, ""
+    while True:
+        answers, failures = await survey(ask, own.seeds)
+        decision = decide(own, answers)
+        if not decision.awaited:
+            return decision
+        reasons = "; ".join(sorted({error.message for error in failures.values()}))
+        refusals = [error for error in failures.values() if error.sqlstate == "28000"]
+        if refusals and len(refusals) == len(own.seeds) - bool(decision.listed):
+            raise refusals[0]
+        if not decision.listed and clock.monotonic_ns() > deadline:
+            raise nobody_answers(reasons or decision.awaited)
+        if told != (told := f"{decision.awaited}{reasons and f' ({reasons})'}"):
+            log.warning("this node waits for its cluster: %s", told)
+        await clock.sleep(PAUSE_SECONDS)
+
+
+def nobody_answers(why: object) -> NetworkError:
+    """The error of a node that gives up joining."""
+    return NetworkError(
+        f"no node of the cluster could be asked to let this one join: {why}",
+        "08006",
+        hint="Check the addresses given with --join, and that a majority of the cluster is up.",
+    )

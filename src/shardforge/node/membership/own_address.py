@@ -1,0 +1,65 @@
+"""The address at which other nodes reach this one, which a node that listens at every address has to find out."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Iterable
+
+from shardforge.config import ClusterConfig, join_address, split_address
+from shardforge.config.values import is_loopback, is_wildcard
+from shardforge.ids import NodeId
+from shardforge.node.reports import AddressBook
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class OwnAddress:
+    """In this order: `advertise_address`, its entry in `join`, `bind_address`, the address on the way to the others."""
+
+    def __init__(self, config: ClusterConfig, machine: NodeId | None) -> None:
+        self.listening = split_address(config.bind_address)
+        self._config = config
+        self._machine = machine
+        self._found = ""
+
+    def __call__(self) -> str:
+        """The address as far as it is known."""
+        return self._config.advertise_address or self._found or join_address(*self.listening)
+
+    def note_listed(self, address: str) -> None:
+        """The node has found itself at an address of `join`, now or when it joined."""
+        host, port = split_address(address)
+        named = not host.replace(".", "").isdecimal() and ":" not in host
+        if port == self.listening[1] and (named or is_wildcard(self.listening[0])):
+            self._found = address
+
+    async def follow(self, book: AddressBook) -> None:
+        """Find the address by those of the members."""
+        first = dict(book.nodes).get(self._machine or NodeId(0), "")
+        if first in self._config.seeds and is_wildcard(self.listening[0]):  # a certificate may have only that name
+            self._found = join_address(split_address(first)[0], self.listening[1])
+        await self.locate(address for _, address in book.nodes if address and address != self())
+
+    async def locate(self, others: Iterable[str]) -> None:
+        """Find the address by the route to other nodes, unless it is known."""
+        if self._config.advertise_address or not is_wildcard(self.listening[0]):
+            return
+        for other in others:
+            if self._found and not is_loopback(split_address(self._found)[0]):
+                return
+            host, port = split_address(other)
+            if not is_wildcard(host) and (own := await self._route_to(host, port)):
+                self._found = join_address(own, self.listening[1])
+
+    async def _route_to(self, host: str, port: int) -> str:
+        family = socket.AF_INET6 if ":" in self.listening[0] else socket.AF_INET
+        try:
+            places = await asyncio.get_running_loop().getaddrinfo(host, port, family=family, type=socket.SOCK_DGRAM)
+            with socket.socket(family, socket.SOCK_DGRAM) as probe:
+                probe.connect(places[0][4])  # it only chooses the route, and sends nothing
+                return str(probe.getsockname()[0])
+        except OSError as error:
+            log.debug("there is no route to %s: %s", host, error)
+            return ""

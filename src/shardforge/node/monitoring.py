@@ -1,0 +1,81 @@
+"""What a node offers to those who watch it: the HTTP port, the readings of the last hour, and traces."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from shardforge.config.sections import AUTO_PORT
+from shardforge.errors import NetworkError
+from shardforge.node.metrics import asked_of
+from shardforge.server.grpc.gateway import Gateway
+from shardforge.server.siblings import Siblings
+from shardforge.telemetry import SAMPLE_SECONDS
+
+if TYPE_CHECKING:
+    from shardforge.node.node import Node
+    from shardforge.server.web.site import Site
+
+AUTO_OFFSET: Final = 3000
+PORT_MAX: Final = 65535
+
+
+class Monitoring:
+    """It listens before the node has joined, so that a probe can tell a node that waits from one that has died."""
+
+    def __init__(self, node: Node, siblings: Siblings | None) -> None:
+        self.site: Site | None = None
+        self._node = node
+        self._siblings = siblings if node.config.cluster.processes_used > 1 else None
+        self._sampling: asyncio.Task[None] | None = None
+        self._stop_tracing: Callable[[], None] = lambda: None
+
+    async def listen(self, gateway: Gateway) -> None:
+        """Open the HTTP port, if there is to be one. Raises NetworkError."""
+        node, siblings = self._node, self._siblings
+        (host, sql_port), port = node.address, node.config.monitoring.metrics_port
+        if not port:
+            return
+        from shardforge.adapters.metrics import Exposition  # 40 MB that not all nodes need
+        from shardforge.server.web.site import Site
+
+        others = siblings.metrics_ports if siblings and not node.machine else None
+        figures = asked_of(asyncio.get_running_loop(), node.metrics)
+        self.site = site = Site(gateway, Exposition(node.telemetry, figures, lambda: node.id, host, others).render)
+        try:
+            await site.listen(host, min(sql_port + AUTO_OFFSET, PORT_MAX) if port == AUTO_PORT else port)
+        except NetworkError:
+            if port != AUTO_PORT:
+                raise
+            await site.listen(host, 0)
+
+    def start(self) -> None:
+        """The node has its id."""
+        node, monitoring = self._node, self._node.config.monitoring
+        if self.site is not None and self._siblings is not None and node.machine:
+            self._siblings.note_metrics_port(node.id, self.site.port)
+        self._sampling = asyncio.create_task(self._sample(), name="samples")
+        if monitoring.enable_tracing:
+            from shardforge.adapters.tracing import start_tracing  # 30 MB that few nodes need
+
+            node.sessions.log.record_span, self._stop_tracing = start_tracing(str(node.id), monitoring.otlp_endpoint)
+
+    async def _sample(self) -> None:
+        """All processes read their counters at the same moments of the wall clock."""
+        clock = self._node.clock
+        while True:
+            now = clock.wall_us() / 1e6
+            moment = int(now // SAMPLE_SECONDS) + 1
+            await clock.sleep(moment * SAMPLE_SECONDS - now + 0.01)
+            self._node.telemetry.sample(moment)
+
+    async def stop(self) -> None:
+        """Close everything."""
+        if self._sampling is not None:
+            self._sampling.cancel()
+            await asyncio.gather(self._sampling, return_exceptions=True)
+        if self.site is not None:
+            await self.site.close()
+        self._stop_tracing()
+        self.site, self._sampling, self._stop_tracing = None, None, lambda: None

@@ -1,0 +1,30 @@
+"""The text and the id under which pg_stat_statements counts a statement. Neither tells of its constants."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final
+
+from xxhash import xxh3_64_digest
+
+from shardforge.server.redaction import SHOWN_MAX, redacted
+from shardforge.sql.parse.libpg_query import normalize
+
+_BEGINNING: Final = 2000
+"""A text beyond `SHOWN_MAX` is known by so many characters."""
+_token = re.compile(r'--[^\n]*+|/\*.*?\*/|("(?:[^"]|"")*+")|([\w$]++|[^\s;])', re.DOTALL)
+
+
+def counted_as(text: str, *, planned: bool) -> tuple[int, str]:
+    """The id and the text. A `planned` statement gets $1, $2 for its constants, so that it can be planned again."""
+    return _counted_as(text[:SHOWN_MAX], planned and len(text) <= SHOWN_MAX, len(text) > SHOWN_MAX)
+
+
+@lru_cache(maxsize=256)
+def _counted_as(text: str, planned: bool, cut: bool) -> tuple[int, str]:
+    shown = ((normalize(text) if planned else None) or redacted(text)).strip().removesuffix(";")
+    if cut:
+        shown = shown[:_BEGINNING] + " ..."
+    words = " ".join([quoted or word.lower() for quoted, word in _token.findall(shown) if quoted or word])
+    return int.from_bytes(xxh3_64_digest(words.encode(errors="replace")), signed=True) or 1, shown

@@ -1,0 +1,225 @@
+"""The routes of the HTTP port. Where the node has a certificate, the same port speaks HTTPS too."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from importlib.resources import files
+from math import inf
+from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
+
+import msgspec
+from aiohttp import web
+
+from shardforge.errors import DatabaseError, NetworkError, QueryError
+from shardforge.server.authentication import origin_of
+from shardforge.server.grpc.gateway import Gateway
+from shardforge.server.listener import Choice, Listener
+from shardforge.server.tls import web_context
+from shardforge.server.web.views import Signal, Views
+from shardforge.server.web.visitors import Credentials, Visitor, Visitors
+from shardforge.sql.session.process import Origin
+from shardforge.statement_figures import Identity
+
+T = TypeVar("T")
+Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+WATCHED_SECONDS: Final = 30.0
+SILENCE_SECONDS: Final = 10.0
+REQUEST_BYTES_MAX: Final = 16 * 1024
+HEADERS: Final = {
+    "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "same-origin",
+    "Cache-Control": "no-store",
+}
+_TYPES: Final = {"js": "text/javascript", "css": "text/css", "html": "text/html", "svg": "image/svg+xml"}
+_STATUSES: Final = {"28": 401, "42501": 403, "08": 503, "53": 503, "57": 503, "XX": 500}
+"""By SQLSTATE, or by its class."""
+
+# Whoever sends what is no HTTP would fill the log with tracebacks.
+logging.getLogger("shardforge.http").setLevel(logging.CRITICAL)
+log = logging.getLogger("shardforge.console")
+
+
+class Site:
+    """One node's HTTP server. `metrics` renders them for an Accept header and wanted names, and may block."""
+
+    def __init__(self, gateway: Gateway, metrics: Callable[[str, Sequence[str]], tuple[bytes, str]]) -> None:
+        self.port = 0
+        self._sessions = gateway.sessions
+        self._metrics = metrics
+        self._visitors = Visitors(gateway.sessions, gateway.blocking)
+        self._views = Views(gateway.sessions, gateway.cluster)
+        self._probed_at = -inf
+        self._tls: ssl.SSLContext | None = None
+        self._listener = Listener(self, SILENCE_SECONDS)
+        static = files(__package__).joinpath("static").iterdir()
+        self._files = {file.name: file.read_bytes() for file in static if file.name.rpartition(".")[2] in _TYPES}
+        app = web.Application(middlewares=[_guarded], client_max_size=REQUEST_BYTES_MAX)
+        app.add_routes(
+            [
+                web.get("/", self._front),
+                web.get("/metrics", self._scrape),
+                web.get("/metrics/", self._scrape),
+                web.get("/livez", self._live),
+                web.get("/readyz", self._ready),
+                web.get("/static/{name}", self._static),
+                web.post("/api/login", self._log_in),
+                web.post("/api/logout", self._log_out),
+                web.post("/api/plan", self._plan),
+                web.post("/api/signal", self._signal),
+                web.get("/api/{view:overview|rates|statements|sessions|backups}", self._view),
+            ]
+        )
+        quiet = logging.getLogger("shardforge.http")
+        self._runner = web.AppRunner(app, access_log=None, logger=quiet, shutdown_timeout=0.1, keepalive_timeout=75)
+        self.renew_tls()
+
+    def renew_tls(self) -> None:
+        """Read the certificate again. Raises NetworkError."""
+        self._tls = web_context(self._sessions.config.security)
+
+    def for_first_byte(self, first: bytes) -> Choice:
+        """See `Protocols`."""
+        server: Any = self._runner.server
+        if first == b"\x16":
+            return None if self._tls is None else server, self._tls
+        return server, None
+
+    async def listen(self, host: str, port: int) -> None:
+        """Accept from now on. Raises NetworkError."""
+        if self._runner.server is None:
+            await self._runner.setup()
+        try:
+            _, self.port = await self._listener.listen(host, port)
+        except OSError as error:
+            raise NetworkError(
+                f"cannot listen on {host}:{port} for metrics: {error.strerror or error}",
+                "08006",
+                hint="Choose another port with --metrics-port, or 0 for none.",
+            ) from error
+
+    async def close(self) -> None:
+        """End all connections."""
+        self._listener.close()
+        await self._listener.abort()
+        await self._runner.cleanup()
+
+    # ---- for programs ----------------------------------------------------------------------------
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether somebody has asked lately if this node is ready."""
+        return asyncio.get_running_loop().time() - self._probed_at < WATCHED_SECONDS
+
+    async def _live(self, _: web.Request) -> web.Response:
+        """That the event loop answers is all: a restart would not help a node that is cut off."""
+        return web.Response(text="live\n")
+
+    async def _ready(self, _: web.Request) -> web.Response:
+        self._probed_at = asyncio.get_running_loop().time()
+        if self._sessions.ready:
+            return web.Response(text="ready\n")
+        why = "stops" if self._sessions.stopping else "reaches no majority of its cluster"
+        return web.Response(status=503, text=f"not ready: this node {why}\n")
+
+    async def _scrape(self, request: web.Request) -> web.Response:
+        accepted, names = request.headers.get("Accept", ""), request.query.getall("name[]", [])
+        body, content_type = await asyncio.to_thread(self._metrics, accepted, names)
+        response = web.Response(body=body, headers={"Content-Type": content_type})
+        response.enable_compression()
+        return response
+
+    # ---- for browsers ----------------------------------------------------------------------------
+
+    async def _front(self, request: web.Request) -> web.Response:
+        if "text/html" not in request.headers.get("Accept", ""):
+            return await self._scrape(request)  # scrapers may have been given no path
+        if self._sessions.config.security.tls_required and not request.secure:
+            raise web.HTTPFound(request.url.with_scheme("https"))
+        return self._file("index.html")
+
+    async def _static(self, request: web.Request) -> web.Response:
+        return self._file(request.match_info["name"])
+
+    def _file(self, name: str) -> web.Response:
+        if name not in self._files:
+            raise web.HTTPNotFound
+        return web.Response(body=self._files[name], content_type=_TYPES[name.rpartition(".")[2]], charset="utf-8")
+
+    async def _log_in(self, request: web.Request) -> web.Response:
+        given = await _body(request, Credentials)
+        token = await self._visitors.log_in(_origin(request), given, request.url.host or "")
+        return _json({"token": token})
+
+    async def _log_out(self, request: web.Request) -> web.Response:
+        self._visitors.log_out(_token(request))
+        return _json({})
+
+    async def _visitor(self, request: web.Request) -> Visitor:
+        return await self._visitors.known(_token(request), _origin(request))
+
+    async def _view(self, request: web.Request) -> web.Response:
+        view = getattr(self._views, request.match_info["view"])
+        return _json(await view(await self._visitor(request)))
+
+    async def _plan(self, request: web.Request) -> web.Response:
+        visitor = await self._visitor(request)
+        user, database, query_id = await _body(request, tuple[str, str, int])
+        return _json(await self._views.plan(visitor, Identity(user, database, query_id)))
+
+    async def _signal(self, request: web.Request) -> web.Response:
+        visitor = await self._visitor(request)
+        return _json(await self._views.signal(visitor, await _body(request, Signal)))
+
+
+@web.middleware
+async def _guarded(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Refuse what another site has sent, and give errors as JSON."""
+    try:
+        sender = request.headers.get("Origin")
+        if sender is not None and request.path.startswith("/api/") and urlsplit(sender).netloc != request.host:
+            raise QueryError("a page of another site cannot use the console", "42501")
+        response = await handler(request)
+    except DatabaseError as error:
+        status = _STATUSES.get(error.sqlstate, _STATUSES.get(error.sqlstate[:2], 400))
+        response = _json({"error": error.message, "hint": error.hint, "sqlstate": error.sqlstate}, status)
+    except (web.HTTPException, ConnectionError):
+        raise
+    except ValueError:  # of an address in a header
+        raise web.HTTPBadRequest from None
+    except Exception:
+        log.exception("a request ended on an internal error")
+        response = _json({"error": "internal error; see system.log", "hint": "", "sqlstate": "XX000"}, 500)
+    response.headers.update(HEADERS)
+    return response
+
+
+def _json(value: Any, status: int = 200) -> web.Response:
+    return web.Response(body=msgspec.json.encode(value), status=status, content_type="application/json")
+
+
+async def _body(request: web.Request, kind: type[T]) -> T:
+    """Only JSON is taken, which no form can send. A number may come as text: JavaScript's have 53 bits."""
+    if request.content_type != "application/json":
+        raise QueryError("a request must be JSON", "22023")
+    try:
+        return msgspec.json.decode(await request.read(), type=kind, strict=False)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise QueryError(f"the request cannot be read: {error}", "22023") from None
+
+
+def _token(request: web.Request) -> str:
+    return request.headers.get("Authorization", "").removeprefix("Bearer ")
+
+
+def _origin(request: web.Request) -> Origin:
+    origin = None if request.transport is None else origin_of(request.transport, tls=request.secure)
+    if origin is None:
+        raise NetworkError("the connection is being closed", "08006")
+    return origin

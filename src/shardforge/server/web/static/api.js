@@ -1,0 +1,26 @@
+// Requests to the node. The token stays in this tab, where no other site can reach it.
+
+export const token = {
+  get: () => sessionStorage.getItem("token"),
+  set: (value) => sessionStorage.setItem("token", value),
+  forget: () => sessionStorage.removeItem("token"),
+};
+
+export async function ask(path, body) {
+  const request = { headers: { Authorization: `Bearer ${token.get()}` }, signal: AbortSignal.timeout(20000) };
+  if (body !== undefined) {
+    request.method = "POST";
+    request.headers["Content-Type"] = "application/json";
+    request.body = JSON.stringify(body);
+  }
+  let response, answer;
+  try {
+    response = await fetch(`api/${path}`, request);
+    answer = await response.json();
+  } catch {
+    throw new Error("The node that serves this page does not answer.");
+  }
+  if (response.ok) return answer;
+  const sentence = `${answer.error[0].toUpperCase()}${answer.error.slice(1)}. ${answer.hint}`;
+  throw Object.assign(new Error(sentence.trim()), { status: response.status });
+}

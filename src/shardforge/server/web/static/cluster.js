@@ -1,0 +1,106 @@
+// Health, the picture of nodes and shards, events and backups.
+
+import { $, bytes, counted, duration, element, setText, showRows } from "./page.js";
+
+const CAUGHT_UP_ENTRIES = 500;
+const NUMBERED_SHARDS_MAX = 60;
+const CHANGES_SHOWN = 8;
+
+export function showHealth(health, sentence) {
+  $("#health").className = health;
+  setText($("#health"), sentence);
+}
+
+export function showOverview(status) {
+  showHealth(status.health, status.summary);
+  setText($("#cluster"), status.cluster);
+  setText($("#user"), status.user);
+  $("#nodes .cards").classList.toggle("many", status.shards.length > NUMBERED_SHARDS_MAX);
+  showRows($("#nodes .cards"), status.nodes, (node) => node.id, newCard, (card, node) => showNode(card, node, status));
+  showChanges(status);
+  const events = status.events.map((event, place) => ({ ...event, place })).reverse();
+  showRows(
+    $("#events .rows"),
+    events,
+    (event) => `${event.at_us} ${event.event}`,
+    (event) => element("div", "row", event.event, element("span", "side quiet")),
+    (row, event) => setText($(".side", row), `${duration(Math.max(1, (status.now_us - event.at_us) / 1e6))} ago`),
+  );
+}
+
+function roleOf(shard, node) {
+  const votes = shard.voters.includes(node.id);
+  const leaves = shard.voters_outgoing.includes(node.id) && !votes;
+  if (!votes && !leaves && !shard.learners.includes(node.id)) return "";
+  if (!node.alive || shard.problems[node.id]) return "broken";
+  if (leaves || node.state === "draining") return "leaving";
+  if (votes) return shard.leader === node.id ? "leader" : "voter";
+  const lag = shard.lag[node.id] ?? 0;
+  return lag > CAUGHT_UP_ENTRIES || lag >= shard.last ? "arriving" : "learner";
+}
+
+function newCard(node) {
+  const parts = [element("span", "state"), element("strong", "", `Node ${node.id}`), element("div", "quiet facts")];
+  return element("div", "", ...parts, element("div", "tiles"));
+}
+
+function showNode(card, node, status) {
+  const short = node.disk === "low" || node.disk === "full";
+  card.className = `node ${node.alive ? node.state : "down"}${short ? " short" : ""}`;
+  const role = node.state === "draining" ? "leaves" : node.serving ? "controller" : node.observer ? "observer" : "up";
+  setText($(".state", card), node.alive ? role : "does not answer");
+  const facts = [
+    node.address,
+    node.locality,
+    node.machine !== node.id && `a process of node ${node.machine}`,
+    node.alive && node.disk && `${bytes(node.disk_free_bytes)} free`,
+  ];
+  setText($(".facts", card), facts.filter(Boolean).join(" · "));
+  showRows(
+    $(".tiles", card),
+    status.shards.filter((shard) => roleOf(shard, node)),
+    (shard) => shard.id,
+    (shard) => element("span", "", String(shard.id)),
+    (tile, shard) => {
+      tile.className = `tile ${roleOf(shard, node)}`;
+      tile.title = `Shard ${shard.id}: ${bytes(shard.bytes)}, ${shard.load} requests a second`;
+    },
+  );
+}
+
+function showChanges(status) {
+  const changes = [];
+  for (const node of status.nodes.filter((one) => one.alive)) {
+    for (const shard of status.shards) {
+      const words = {
+        broken: `on node ${node.id} is ${shard.problems[node.id]}`,
+        arriving: `is being copied to node ${node.id}`,
+        leaving: `moves away from node ${node.id}`,
+      }[roleOf(shard, node)];
+      if (words) changes.push(`Shard ${shard.id} ${words}`);
+    }
+  }
+  if (changes.length > CHANGES_SHOWN) changes.splice(CHANGES_SHOWN, Infinity, `and ${changes.length - CHANGES_SHOWN} more`);
+  showRows($("#nodes .changes"), changes, (change) => change, (change) => element("li", "", change), () => {});
+}
+
+export function showBackups(places) {
+  const ago = (us) => `${duration(Math.max(1, (Date.now() * 1000 - us) / 1e6))} ago`;
+  setText($("#backups .note"), places.length ? "" : "This cluster knows of no backup. shardforge backup create makes one.");
+  showRows(
+    $("#backups .rows"),
+    places,
+    (place) => place.place,
+    () => element("div", "row", element("strong", "wide"), element("span", "wide quiet")),
+    (row, place) => {
+      setText($("strong", row), place.last_us ? `Last backup ${ago(place.last_us)}` : "No backup has finished yet");
+      const facts = [
+        place.running && `${counted(place.running, "backup")} under way`,
+        place.full_us && `last full one ${ago(place.full_us)}`,
+        place.continuous && "every change is kept",
+        `place ${place.place.slice(0, 8)}`,
+      ];
+      setText($(".quiet", row), facts.filter(Boolean).join(" · "));
+    },
+  );
+}

@@ -1,0 +1,58 @@
+// The login, and the loops that keep each part of the page up to date.
+
+import { showSessions, showStatements } from "./activity.js";
+import { ask, token } from "./api.js";
+import { showRates } from "./charts.js";
+import { showBackups, showHealth, showOverview } from "./cluster.js";
+import { $, setText } from "./page.js";
+
+// Each loop has [view, how it is shown, in every how many rounds]. Health must not wait for the others.
+const LOOPS = [
+  [["overview", showOverview, 1]],
+  [["sessions", showSessions, 1], ["statements", showStatements, 4], ["rates", showRates, 5], ["backups", showBackups, 5]],
+];
+const ROUND_MS = 1000;
+
+function leave() {
+  token.forget();
+  location.reload(); // nothing that one role saw stays for the next
+}
+
+async function refresh(view, show) {
+  try {
+    show(await ask(view));
+  } catch (error) {
+    if (error.status === 401) leave();
+    else if (view === "overview") showHealth("unavailable", error.message);
+    else setText($(`#${view} .note`), error.message);
+  }
+}
+
+async function keepUp(views) {
+  for (let round = 0; token.get(); round++) {
+    for (const [view, show, every] of views) {
+      if (round === 0 || (round % every === 0 && !document.hidden)) await refresh(view, show);
+    }
+    await new Promise((resume) => setTimeout(resume, ROUND_MS));
+  }
+}
+
+function open() {
+  const known = Boolean(token.get());
+  $("#login").hidden = known;
+  $("#console").hidden = $("#account").hidden = !known;
+  if (known) LOOPS.forEach(keepUp);
+}
+
+$("#login").onsubmit = async (event) => {
+  event.preventDefault();
+  try {
+    token.set((await ask("login", Object.fromEntries(new FormData(event.target)))).token);
+    event.target.reset();
+    open();
+  } catch (error) {
+    setText($("#login-error"), error.message);
+  }
+};
+$("#logout").onclick = () => ask("logout", {}).finally(leave);
+open();

@@ -1,0 +1,191 @@
+"""What the console shows and does, as far as a visitor's role may see and do it in SQL."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from shardforge.backup.cluster import backups_in
+from shardforge.cluster.status import without_row_keys
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.yielding import preemptible, run_preemptible
+from shardforge.server.calls import Call
+from shardforge.server.grpc.gateway import Cluster
+from shardforge.server.sessions import Sessions
+from shardforge.server.web.rates import Series, series
+from shardforge.server.web.visitors import Visitor
+from shardforge.sql.catalog.typenames import visible_types
+from shardforge.sql.session.cluster.activity import SAMPLES
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
+from shardforge.sql.session.session import Session
+from shardforge.sql.session.settings.values import Settings
+from shardforge.statement_figures import Figures, Identity
+from shardforge.txn.store import Store
+
+T = TypeVar("T")
+Json = dict[str, Any]
+
+STATEMENTS_SHOWN: Final = 20
+TEXT_SHOWN: Final = 4000
+WORK_SECONDS_MAX: Final = 15.0
+_HINT: Final = "Hint: "
+_SETTINGS: Final = {"application_name": "console", "search_path": "pg_catalog"}
+
+
+class Signal(msgspec.Struct, frozen=True):
+    """A wish to cancel the statement that a session began at some time, or to end the session."""
+
+    pid: int
+    began: int
+    terminate: bool = False
+
+
+class Views:
+    """The answers to the console's requests."""
+
+    def __init__(self, sessions: Sessions, cluster: Cluster) -> None:
+        self._sessions = sessions
+        self._cluster = cluster
+
+    async def overview(self, visitor: Visitor) -> Json:
+        """The status document, with the events."""
+        status = without_row_keys(await self._cluster.status())
+        return status | {"user": visitor.role.name, "now_us": self._sessions.clock.wall_us()}
+
+    async def rates(self, visitor: Visitor) -> Series:
+        """The last hour."""
+        return await run_preemptible(series, await SAMPLES.ask_all(visitor.instance, None))
+
+    async def statements(self, visitor: Visitor) -> list[Json]:
+        """The statements that have taken the most time."""
+        watched = await self._as(visitor, _watched_statements)
+        total = sum(one.total for one in watched) or 1.0
+        return [
+            {
+                "identity": [*one.identity[:2], str(one.identity.query_id)],
+                "text": one.text[:TEXT_SHOWN],
+                "calls": one.calls,
+                "rows": one.rows,
+                "total_ms": 1000 * one.total,
+                "mean_ms": 1000 * one.total / one.calls,
+                "share": one.total / total,
+            }
+            for one in sorted(watched, key=lambda one: -one.total)[:STATEMENTS_SHOWN]
+        ]
+
+    async def plan(self, visitor: Visitor, which: Identity) -> Json:
+        """The plan that a statement gets for any values, and the indexes that would help it. Nothing is run."""
+        found = next((one for one in await self._as(visitor, _watched_statements) if one.identity == which), None)
+        role = visitor.instance.catalog.role_named(which.user)
+        if found is None or role is None:
+            raise QueryError("this statement is not counted any more", "42704")
+        # As its own role: planning may call its functions, which must not get the visitor's rights.
+        settings = {
+            "session_authorization": role.name,
+            "is_superuser": "on" if role.superuser else "off",
+            "search_path": found.search_path,
+            "default_transaction_read_only": "on",
+        }
+        begin = partial(Session, visitor.instance, user=role.name, database=which.database, settings=Settings(settings))
+        lines = await self._in_session(begin, partial(_plan, found.text))
+        return {"plan": lines, "indexes": sorted({line.partition(_HINT)[2] for line in lines if _HINT in line})}
+
+    async def sessions(self, visitor: Visitor) -> list[Json]:
+        """The sessions of the cluster, and whom they wait for."""
+        return await self._as(visitor, _sessions)
+
+    async def signal(self, visitor: Visitor, signal: Signal) -> Json:
+        """Cancel a statement, or end a session, unless it has begun another statement since the visitor looked."""
+
+        async def send(session: Session) -> Json:
+            seen = await session.backends.identify(signal.pid) if 0 < signal.pid < 2**31 else None
+            if seen is None or seen[1] != signal.began:
+                raise QueryError("that statement has ended meanwhile", "55000")
+            function = "pg_terminate_backend" if signal.terminate else "pg_cancel_backend"
+            rows, _ = await session.execute(f"SELECT pg_catalog.{function}($1)", [signal.pid])
+            return {"done": rows[0][0]}
+
+        return await self._as(visitor, send)
+
+    async def backups(self, visitor: Visitor) -> list[Json]:
+        """The last backups to each place, as far as the cluster keeps what the next one needs."""
+        store = visitor.instance.store
+        if not visitor.role.superuser:
+            raise QueryError("only superusers see backups", "42501")
+        if not isinstance(store, Store):
+            raise QueryError("this node reaches no majority", "57P03")
+        return [one._asdict() for one in backups_in(await store.holds.rows())]
+
+    async def _as(self, visitor: Visitor, work: Callable[[Session], Awaitable[T]]) -> T:
+        begin = partial(self._sessions.begin, visitor.instance, visitor.role, visitor.attempt, _SETTINGS)
+        return await self._in_session(begin, work)
+
+    async def _in_session(self, begin: Callable[[], Session], work: Callable[[Session], Awaitable[T]]) -> T:
+        async def run() -> T:
+            session = begin()
+            call, late = Call(self._sessions, session), QueryError("the cluster has not answered in time", "57014")
+            timer = asyncio.get_running_loop().call_later(WORK_SECONDS_MAX, call.interrupt, late)
+
+            async def end() -> None:
+                timer.cancel()
+                call.settle()
+                await followed_by(session.close(), ended)
+
+            async def ended() -> None:
+                call.end()
+
+            try:
+                return await followed_by(preemptible(_awaited(work(session))), end)
+            except asyncio.CancelledError:
+                if call.reason is None:
+                    raise
+                raise call.reason from None
+
+        return await asyncio.create_task(run())  # a `Call` cancels its task, which must not be the connection's
+
+
+async def _awaited(work: Awaitable[T]) -> T:
+    return await work
+
+
+async def _watched_statements(session: Session) -> list[Figures]:
+    return [one for one in (await session.statements.counted(session.may_watch)).statements if one.identity.query_id]
+
+
+async def _plan(text: str, session: Session) -> list[str]:
+    try:
+        prepared = session.prepare(text)
+    except DatabaseError as error:
+        return [f"There is no plan without the statement's values and session: {error.message}"]
+    if prepared is None or prepared.executable is None:
+        return ["This kind of statement has no plan."]
+    session.context_for(prepared)  # it checks the role's rights
+    return [visible_types(line, session.catalog, session.search_path) for line in prepared.executable.plan.explain()]
+
+
+async def _sessions(session: Session) -> list[Json]:
+    now_us, found = session.instance.clock.wall_us(), []
+    for one in list(session.virtual_context().activity()):
+        if one.pid == session.process_id or one.query_start is None:  # the role may not watch it
+            continue
+        began = one.query_start + UNIX_EPOCH_TO_2000_US
+        found.append(
+            {
+                "pid": one.pid,
+                "user": one.user,
+                "database": one.database,
+                "application": one.application_name[:TEXT_SHOWN],
+                "client": one.client_addr,
+                "state": one.state,
+                "text": one.query[:TEXT_SHOWN],
+                "began": began,
+                "seconds": max(0.0, (now_us - began) / 1e6),
+                "waits_for": await session.backends.blocking(one.pid) if one.awaited_lock else [],
+            }
+        )
+    return found

@@ -1,0 +1,103 @@
+"""The logins of the console. A token stands for a role as long as that role could log in again in the same way."""
+
+from __future__ import annotations
+
+import ipaddress
+import secrets
+from typing import Final, NamedTuple
+
+import msgspec
+
+from shardforge.errors import NetworkError
+from shardforge.ports import Blocking
+from shardforge.server.authentication import Attempt, check_tls, log_login
+from shardforge.server.sessions import Sessions
+from shardforge.sql.catalog.descriptors import Role
+from shardforge.sql.catalog.passwords import Verifier, usable_verifier
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import Origin
+
+LOGIN_SECONDS: Final = 8 * 3600
+LOGINS_MAX: Final = 1000
+_TLS_HINT: Final = "Open the console with https://."
+
+
+class Credentials(msgspec.Struct, frozen=True):
+    """The fields of the login form."""
+
+    user: str
+    password: str = ""
+    database: str = "shardforge"
+
+
+class Visitor(NamedTuple):
+    """Whoever has sent a request with a valid token."""
+
+    attempt: Attempt
+    role: Role
+    instance: Instance
+
+
+class _Login(NamedTuple):
+    role_id: int
+    attempt: Attempt
+    proved: Verifier | None
+    """The password that was given; None: the rules asked for none."""
+    ends_ns: int
+
+
+class Visitors:
+    """The tokens that one node has given."""
+
+    def __init__(self, sessions: Sessions, blocking: Blocking) -> None:
+        self._sessions = sessions
+        self._blocking = blocking
+        self._logins: dict[str, _Login] = {}
+
+    async def log_in(self, origin: Origin, given: Credentials, site: str) -> str:
+        """A new token. `site`: the name by which the browser knows this node. Raises DatabaseError."""
+        sessions, attempt = self._sessions, Attempt(origin, given.user, given.database)
+        check_tls(sessions.config.security, origin, _TLS_HINT)
+        instance = await sessions.serving()
+        role = await sessions.logins.by_password(instance, attempt, given.password, self._blocking)
+        proved = None
+        if await sessions.logins.needs_password(instance, attempt):
+            proved = usable_verifier(role, sessions.clock.wall_us())
+        elif not origin.tls and not _is_literal(site):
+            # Another site can point its own name at this address, and would then be of the same origin.
+            raise NetworkError("without a password, open the console by its numeric address or localhost", "28000")
+        await sessions.begin(instance, role, attempt, {}).close()  # the database may refuse the role
+        if sessions.config.monitoring.log_connections:
+            log_login(attempt)
+        if len(self._logins) >= LOGINS_MAX:
+            del self._logins[next(iter(self._logins))]
+        token = secrets.token_urlsafe(32)
+        self._logins[token] = _Login(role.id, attempt, proved, sessions.clock.monotonic_ns() + LOGIN_SECONDS * 10**9)
+        return token
+
+    def log_out(self, token: str) -> None:
+        """Forget a token."""
+        self._logins.pop(token, None)
+
+    async def known(self, token: str, origin: Origin) -> Visitor:
+        """The owner of a token. Raises 28000, and 57P03 while this node serves nothing."""
+        sessions, login = self._sessions, self._logins.get(token)
+        check_tls(sessions.config.security, origin, _TLS_HINT)
+        if login is not None and sessions.clock.monotonic_ns() < login.ends_ns:
+            attempt = login.attempt._replace(origin=origin)
+            instance = await sessions.serving()
+            role = instance.catalog.role_named(attempt.user)
+            if role is not None and role.login and role.id == login.role_id:
+                proved = login.proved is not None and login.proved == usable_verifier(role, sessions.clock.wall_us())
+                if not await sessions.logins.needs_password(instance, attempt) or proved:
+                    return Visitor(attempt, role, instance)
+        self.log_out(token)
+        raise NetworkError("log in again", "28000")
+
+
+def _is_literal(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return host == "localhost"
+    return True

@@ -1,0 +1,67 @@
+"""The figures of statements, added up over all processes, for pg_stat_statements and the console."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from shardforge.scheduler.yielding import each
+from shardforge.shard.calls import NOTHING
+from shardforge.sql.session.cluster.survey import Question
+from shardforge.sql.session.instance import Instance
+from shardforge.statement_figures import Figures, Identity, summed
+
+
+class Counted(NamedTuple):
+    """The figures of one process, or of all."""
+
+    statements: list[Figures]
+    evictions: int
+    reset_us: int
+
+
+class Statements:
+    """The cluster's figures, as a session reads and resets them."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+
+    async def counted(self, may_watch: Callable[[str], bool]) -> Counted:
+        """The sums. Statements of roles that the reader may not watch have neither text nor id."""
+        found = await _COUNTED.ask_all(self._instance, None)
+        sums = summed(each([one for process in found for one in process.statements]))
+        shown = [one if may_watch(one.identity.user) else _hidden(one) for one in each(sums)]
+        return Counted(shown, sum(one.evictions for one in found), max(one.reset_us for one in found))
+
+    async def reset(self, which: Identity) -> None:
+        """Forget the statements that agree with `which` wherever that is not empty."""
+        await _RESET.ask_all(self._instance, which)
+
+
+def _hidden(one: Figures) -> Figures:
+    return one._replace(identity=one.identity._replace(query_id=0), text="<insufficient privilege>", search_path="")
+
+
+async def _counted(instance: Instance, _: None) -> Counted:
+    table = instance.telemetry.statements
+    statements = [tally.figures() for tally in each(list(table.tallies.values())) if tally.calls]
+    return Counted(statements, table.evictions, table.reset_us or instance.started_us)
+
+
+async def _reset(instance: Instance, which: Identity) -> bool:
+    table = instance.telemetry.statements
+    table.drop(
+        [
+            tally
+            for tally in table.tallies.values()
+            if all(not wanted or wanted == part for wanted, part in zip(which, tally.identity, strict=True))
+        ]
+    )
+    if not any(which):
+        table.evictions, table.reset_us = 0, instance.clock.wall_us()
+    return True
+
+
+_COUNTED: Final = Question("statements", NOTHING, Counted, _counted)
+_RESET: Final = Question("reset_statements", Identity, bool, _reset)
+QUESTIONS: Final = (_COUNTED, _RESET)

@@ -1,0 +1,107 @@
+"""ALTER SYSTEM: a key of the configuration, or the default of a parameter, changes at all nodes at once.
+
+Source: PostgreSQL 15, src/backend/utils/misc/guc.c (AlterSystemSetConfigFile).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, Final
+
+from shardforge.config import ConfigError, SecurityConfig, entries
+from shardforge.config.live import SYSTEM_KEYS, altered
+from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, Login, rule_for
+from shardforge.errors import DatabaseError, QueryError, TransactionError
+from shardforge.sql.ddl.set_clauses import value_of
+from shardforge.sql.routines.host import TRANSACTION_MODES
+from shardforge.sql.session.cluster.system_settings import change_settings
+from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.settings.defaults import KEY_NAMES
+from shardforge.sql.session.settings.parameters import PARAMETERS, check_custom_name, normalized
+from shardforge.sql.session.settings.roles import IDENTITY
+from shardforge.sql.session.settings.values import COMMIT_KEY
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction import as_of, read_only
+
+_OF_ONE_SESSION: Final = frozenset({*IDENTITY, *TRANSACTION_MODES, COMMIT_KEY, as_of.NAME})
+
+
+async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """SET, RESET or RESET ALL."""
+    setting, instance = node["setstmt"], session.instance
+    name = setting.get("name", "").lower()
+    if session.access is not None:
+        what = f'set parameter "{name}"' if name else "perform ALTER SYSTEM RESET ALL"
+        raise QueryError(f"permission denied to {what}", "42501")
+    if session.in_block or session.routines.running:
+        raise TransactionError("ALTER SYSTEM cannot run inside a transaction block", "25001")
+    if session.past is not None:
+        raise read_only.refusal("ALTER SYSTEM", session.past.hint)
+    name = KEY_NAMES.get(name, name)
+    value = value_of(setting) if setting["kind"] == "VAR_SET_VALUE" else None
+    if name:
+        _check(session, name, value)
+
+    def change(settings: dict[str, str]) -> dict[str, str]:
+        changed = {known: kept for known, kept in settings.items() if name and known != name}
+        changed |= {} if value is None else {name: value}
+        security = instance.live.under(changed).security
+        if security.rules_in_force != instance.config.security.rules_in_force:
+            _check_way_back(session, security)
+        return changed
+
+    failures: list[DatabaseError] = []
+
+    async def store() -> None:
+        try:
+            await change_settings(instance, change)
+        except DatabaseError as error:
+            failures.append(error)
+
+    await asyncio.shield(instance.spawn(store()))  # once it is committed, all processes must hear of it
+    if failures:
+        raise failures[0]
+    return Outcome("ALTER SYSTEM")
+
+
+def _check(session: SessionState, name: str, value: str | None) -> None:
+    """Raises: 42704 for an unknown name, 55P02 for one that cannot change so, 22023 for a wrong value."""
+    config = session.instance.config
+    keys = {f"{section}.{key}" for section, key, _, _ in entries(config)}
+    if name in SYSTEM_KEYS:
+        try:
+            if value is not None:
+                altered(config, name, value)
+        except ConfigError as error:
+            raise QueryError(error.message.removeprefix("ALTER SYSTEM: "), "22023") from None
+    elif name in keys:
+        hint = "Set it in the configuration of each node."
+        raise QueryError(f'parameter "{name}" cannot be changed by ALTER SYSTEM', "55P02", hint=hint)
+    elif name in _OF_ONE_SESSION:
+        raise QueryError(f'parameter "{name}" cannot be changed', "55P02")
+    elif name in PARAMETERS or "." not in name or name.partition(".")[0] in {key.partition(".")[0] for key in keys}:
+        normalized(name, session.settings.show(name) if value is None else value)
+    else:
+        check_custom_name(name)
+
+
+def _check_way_back(session: SessionState, security: SecurityConfig) -> None:
+    """Raises: 55000 if the session's own login would fail under these rules."""
+    origin, catalog = session.origin, session.instance.catalog
+    login = Login(origin.host, origin.tls, session.user, catalog.groups_of(session.user), session.database)
+    rule, role = rule_for(security.rules_in_force, login), catalog.role_named(session.user)
+    if rule is None or rule.method == REJECT:
+        why = "no rule would let it in"
+    elif rule.method == PASSWORD and (role is None or role.verifier is None):
+        why = "it has no password"
+    elif (rule.method == CERTIFICATE or rule.options) and origin.certified is None:
+        why = "it has shown no certificate"
+    else:
+        return
+    raise QueryError(
+        f'role "{session.user}" could not log in again from here, because {why}',
+        "55000",
+        hint="Make the change in a session that the new rules admit.",
+    )

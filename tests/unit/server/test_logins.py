@@ -1,0 +1,118 @@
+"""Who gets in, by which protocol, and what a failure costs."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+
+import asyncpg
+import pytest
+
+from shardforge.client import connect_async
+from shardforge.errors import NetworkError
+from shardforge.server.failed_logins import FORGIVEN_SECONDS, FREE_FOR_AN_ADDRESS, PAUSE_SECONDS_MAX, FailedLogins
+from tests.inprocess import MEMORY, running_node
+from tests.pairs import pair
+
+
+def test_each_failure_doubles_the_pause_of_its_address_and_role():
+    failures, pauses = FailedLogins(), []
+    for _ in range(8):
+        failures.fail("a", "ann", 0.0)
+        pauses.append(failures.pause("a", "ann", 0.0))
+    assert pauses == [0.05, 0.1, 0.2, 0.4, 0.8, 1.6, PAUSE_SECONDS_MAX, PAUSE_SECONDS_MAX]
+    assert failures.pause("b", "ann", 0.0) == failures.pause("a", "bob", 0.0) == failures.pause("a", "ann", 2.0) == 0
+    failures.fail("a", "ann", later := FORGIVEN_SECONDS + 1)
+    assert failures.pause("a", "ann", later) == pytest.approx(0.05)
+
+
+def test_guesses_at_many_roles_slow_the_address_but_not_who_has_logged_in_from_it():
+    failures = FailedLogins()
+    failures.succeed("proxy", "app", 0.0)
+    for number in range(FREE_FOR_AN_ADDRESS + 10):
+        failures.fail("proxy", f"guess{number}", 0.0)
+    assert (failures.pause("proxy", "another", 0.0), failures.pause("proxy", "app", 0.0)) == (PAUSE_SECONDS_MAX, 0)
+
+
+async def test_the_first_password_holds_from_the_start_and_failures_are_slowed_counted_and_logged(caplog, monkeypatch):
+    security = replace(MEMORY.security, password="it's right", authentication="scram-sha-256")
+    async with running_node(replace(MEMORY, security=security)) as node:
+        host, port = node.address
+        failed_at = []
+        monkeypatch.setattr(FailedLogins, "fail", _noting(FailedLogins.fail, failed_at))
+        for _ in range(3):
+            with pytest.raises(asyncpg.InvalidPasswordError):
+                await asyncpg.connect(host=host, port=port, user="shardforge", password="wrong")
+        async with connect_async(f"{host}:{port}", password="wrong") as client:
+            with pytest.raises(NetworkError, match="password authentication failed"):
+                await client.execute("SELECT 1")
+        await (await asyncpg.connect(host=host, port=port, user="shardforge", password="it's right")).close()
+        assert failed_at[3] >= failed_at[0] + 0.05 + 0.1 + 0.2
+        assert node.telemetry.logins_failed_total == 4
+    logged = [record.fields for record in caplog.records if record.name == "shardforge.error"]
+    assert [(one["sqlstate"], one["client"], one["user"]) for one in logged] == [("28P01", host, "shardforge")] * 4
+
+
+def _noting(fail, times):
+    def noted(failures, host, user, now):
+        times.append(now)
+        fail(failures, host, user, now)
+
+    return noted
+
+
+async def test_rules_of_alter_system_hold_at_every_node_and_for_grpc():
+    async with pair() as both:
+        admin = await both.connect_to_leader()
+        await admin.execute("CREATE ROLE staff; CREATE ROLE ann LOGIN PASSWORD 'a' IN ROLE staff; CREATE USER bob")
+        await admin.execute(
+            "ALTER SYSTEM SET security.rules = 'host all shardforge 127.0.0.1/32 trust;"
+            " host postgres +staff all scram-sha-256'"
+        )
+        assert await admin.fetchval("SELECT count(*) FROM pg_hba_file_rules") == 2
+        for port in (both.port, both.node.address[1]):
+            await both.connect(port=port, user="ann", password="a", database="postgres")
+            for user, database in (("ann", "shardforge"), ("bob", "postgres")):
+                with pytest.raises(asyncpg.InvalidAuthorizationSpecificationError, match=r"no pg_hba\.conf entry"):
+                    await both.connect(port=port, user=user, password="a", database=database)
+        async with connect_async(f"127.0.0.1:{both.port}", user="ann", password="a", database="postgres") as client:
+            assert (await client.execute("SELECT 1")).rows == [(1,)]
+        async with connect_async(f"127.0.0.1:{both.port}", user="ann", password="a", database="shardforge") as client:
+            with pytest.raises(NetworkError, match=r"no pg_hba\.conf entry"):
+                await client.execute("SELECT 1")
+
+
+@pytest.mark.parametrize(
+    "setting", ["security.authentication = 'scram-sha-256'", "security.rules = 'host x y all trust'"]
+)
+async def test_nobody_locks_themselves_out(setting):
+    async with pair() as both:
+        admin = await both.connect()
+        with pytest.raises(asyncpg.ObjectNotInPrerequisiteStateError, match="could not log in again"):
+            await admin.execute(f"ALTER SYSTEM SET {setting}")
+        assert await (await both.connect()).fetchval("SELECT count(*) FROM pg_file_settings") == 0
+
+
+async def test_superusers_get_in_when_an_application_has_used_all_connections(caplog):
+    caplog.set_level(logging.INFO)
+    async with pair() as both:
+        admin = await both.connect_to_leader()
+        await admin.execute("CREATE ROLE pool LOGIN")
+        for setting in ("max_connections = 4", "superuser_reserved_connections = 2", "log_connections = on"):
+            await admin.execute(f"ALTER SYSTEM SET {setting}")
+        for user, count in (("pool", 4), ("shardforge", 2)):
+            for _ in range(count):
+                await both.connect(user=user)
+            with pytest.raises(asyncpg.TooManyConnectionsError):
+                await both.connect(user=user)
+    assert caplog.text.count("connection authorized: 'pool' to 'shardforge' from 127.0.0.1") == 4
+
+
+async def test_a_client_can_tell_its_node_and_sessions_that_read_the_past_are_seen_and_ended():
+    async with pair(replicas=True) as both:
+        admin = await both.connect_to_leader()
+        reader = await both.connect(server_settings={"shardforge.consistency_level": "bounded"})
+        row = await reader.fetchrow("SELECT host(inet_server_addr()), inet_server_port(), pg_is_in_recovery()")
+        assert tuple(row) == ("127.0.0.1", both.port, True)
+        ended = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT host%'"
+        assert await admin.fetchval(ended) is True

@@ -1,0 +1,114 @@
+"""The HTTP port: probes, and the console's requests as a browser would send them."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import aiohttp
+import asyncpg
+import pytest
+
+from shardforge.config.sections import AUTO_PORT
+from shardforge.server.web.rates import quantile, series
+from shardforge.telemetry import LATENCY_BOUNDS, Sample
+from tests.inprocess import MEMORY
+from tests.pairs import pair
+from tests.three_nodes import until
+
+WATCHED = replace(MEMORY, monitoring=replace(MEMORY.monitoring, metrics_port=AUTO_PORT))
+
+
+class Tab:
+    def __init__(self, http):
+        self.http, self.token = http, ""
+
+    async def ask(self, path, body=None, **headers):
+        method, headers = "GET" if body is None else "POST", {"Authorization": f"Bearer {self.token}", **headers}
+        async with self.http.request(method, path, json=body, headers=headers) as response:
+            return response.status, await (response.json() if path.startswith("/api/") else response.text())
+
+    async def log_in(self, user, password=""):
+        status, answer = await self.ask("/api/login", {"user": user, "password": password})
+        self.token = answer.get("token", "")
+        return status
+
+
+@asynccontextmanager
+async def console():
+    async with pair(WATCHED) as both, aiohttp.ClientSession(f"http://127.0.0.1:{both.other.http_port}") as http:
+        yield both, Tab(http)
+
+
+async def test_a_node_that_stops_is_unready_first_and_serves_until_its_pools_have_gone():
+    async with console() as (both, tab):
+        assert [(await tab.ask(path))[0] for path in ("/readyz", "/livez", "/metrics", "/", "/x")] == [200] * 4 + [404]
+        pool = await both.connect()
+        await pool.execute("ALTER SYSTEM SET cluster.unready_sec = 0")
+        await pool.execute("ALTER SYSTEM SET cluster.drain_sec = 60")
+        lingering = asyncio.create_task(both.other.linger())
+        await until(lambda: both.other.sessions.stopping)
+        assert [(await tab.ask(path))[0] for path in ("/readyz", "/livez")] == [503, 200]
+        assert (await pool.fetchval("SELECT 1"), lingering.done()) == (1, False)
+        await pool.close()
+        await until(lingering.done)
+
+
+async def test_a_role_sees_and_cancels_only_what_it_may_in_sql():
+    async with console() as (both, tab):
+        admin, holder = await both.connect_to_leader(), await both.connect_to_leader()
+        await admin.execute("CREATE ROLE ann LOGIN; CREATE TABLE t (a int PRIMARY KEY); INSERT INTO t VALUES (1)")
+        await holder.execute("BEGIN; LOCK t")
+        waiting = asyncio.create_task(admin.execute("TRUNCATE t"))
+        await until(both.somebody_waits)
+        assert await tab.log_in("shardforge") == 200
+        seen = {one["text"]: one for one in (await tab.ask("/api/sessions"))[1]}
+        assert seen["TRUNCATE t"]["waits_for"] == [holder.get_server_pid()]
+        signal = {"pid": admin.get_server_pid(), "began": seen["TRUNCATE t"]["began"]}
+        identity = (await tab.ask("/api/statements"))[1][0]["identity"]
+
+        ann = Tab(tab.http)
+        await ann.log_in("ann")
+        assert await ann.ask("/api/sessions") == await ann.ask("/api/statements") == (200, [])
+        assert (await ann.ask("/api/backups"))[0] == (await ann.ask("/api/signal", signal))[0] == 403
+        assert (await ann.ask("/api/plan", identity))[1]["sqlstate"] == "42704"
+
+        assert (await tab.ask("/api/signal", signal | {"began": 1}))[1]["sqlstate"] == "55000"
+        assert await tab.ask("/api/signal", signal) == (200, {"done": True})
+        with pytest.raises(asyncpg.QueryCanceledError):
+            await waiting
+
+
+async def test_a_token_ends_with_its_password_its_role_or_a_logout():
+    async with console() as (both, tab):
+        admin = await both.connect_to_leader()
+        await admin.execute("CREATE ROLE ann LOGIN PASSWORD 'a'")
+        await admin.execute("ALTER SYSTEM SET security.rules = 'host all ann all md5; host all all all trust'")
+        assert (await tab.ask("/api/overview"))[0] == await tab.log_in("ann", "wrong") == 401
+        for ending in ("ALTER ROLE ann PASSWORD 'a'", "", "ALTER ROLE ann NOLOGIN"):
+            assert await tab.log_in("ann", "a") == (await tab.ask("/api/overview"))[0] == 200
+            await (admin.execute(ending) if ending else tab.ask("/api/logout", {}))
+            assert (await tab.ask("/api/overview"))[0] == 401
+
+
+async def test_another_site_cannot_make_a_browser_act():
+    async with console() as (_, tab):
+        login = {"user": "shardforge"}
+        assert (await tab.ask("/api/login", login, Origin="http://other.test"))[0] == 403
+        assert (await tab.ask("/api/login", login, Host="other.test", Origin="http://other.test"))[0] == 401
+        async with tab.http.post("/api/login", data='{"user": "shardforge"}') as form:
+            assert form.status == 400
+        async with tab.http.post("/api/login", json=login) as answer:
+            assert (answer.status, answer.cookies) == (200, {})
+            assert "frame-ancestors 'none'" in answer.headers["Content-Security-Policy"]
+
+
+def test_rates_are_added_over_processes_also_where_one_has_missed_a_reading():
+    def sample(moment, count):
+        return Sample(moment, 2, count, 0, [0, count, *[0] * (len(LATENCY_BOUNDS) - 1)])
+
+    found = series([[sample(1, 0), sample(2, 50), sample(3, 50)], [sample(1, 0), sample(3, 200)], []])
+    assert (found["time"], found["statements"], found["connections"]) == ([10, 15], [10, 20], [2, 4])
+    assert found["p50"] == [0.175, 0.175]
+    assert (quantile([0, 0], 0.5), quantile([0] * len(LATENCY_BOUNDS) + [1], 0.99)) == (None, 10_000)
