@@ -1,0 +1,31 @@
+# From the root of the repository: docker build -f deploy/Dockerfile -t shardforge .
+FROM debian:12-slim AS build
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends gcc python3-dev python3-venv \
+    && rm -rf /var/lib/apt/lists/*
+WORKDIR /source
+COPY requirements-run.lock ./
+RUN python3 -m venv /opt/shardforge \
+    && /opt/shardforge/bin/pip install --no-cache-dir --require-hashes -r requirements-run.lock
+COPY pyproject.toml hatch_build.py README.md LICENSE ./
+COPY src src
+# With this variable, a build that cannot compile fails instead of being plain.
+RUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=true /opt/shardforge/bin/pip install --no-cache-dir --no-deps --no-build-isolation .
+
+FROM debian:12-slim
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates python3 \
+    && rm -rf /var/lib/apt/lists/* \
+    && useradd --uid 10001 --home-dir /var/lib/shardforge --create-home shardforge
+COPY --from=build /opt/shardforge /opt/shardforge
+ENV PATH=/opt/shardforge/bin:$PATH \
+    SHARDFORGE_CLUSTER_BIND_ADDRESS=0.0.0.0:5432 \
+    SHARDFORGE_CLUSTER_DATA_DIRECTORY=/var/lib/shardforge/data \
+    SHARDFORGE_MONITORING_METRICS_PORT=8432
+USER 10001
+VOLUME /var/lib/shardforge
+EXPOSE 5432 8432
+HEALTHCHECK --interval=5s --timeout=3s --start-period=60s \
+    CMD ["python3", "-c", "from urllib.request import urlopen; urlopen('http://127.0.0.1:8432/readyz')"]
+ENTRYPOINT ["shardforge"]
+CMD ["start"]

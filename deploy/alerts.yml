@@ -1,0 +1,60 @@
+# Alert rules for Prometheus. They expect the nodes of a cluster in one job, whose name begins with shardforge.
+groups:
+  - name: shardforge
+    rules:
+      - alert: ShardForgeNodeDown
+        expr: up{job=~"shardforge.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer."
+      - alert: ShardForgeNodeNotReady
+        expr: shardforge_ready == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} runs, but reaches no majority of its cluster."
+      - alert: ShardForgeUnavailable
+        expr: max by (job) (shardforge_unavailable_shards) > 0 or max by (job) (shardforge_ready) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Shards of {{ $labels.job }} have no leader, as at least one node sees it."
+      - alert: ShardForgeUnderReplicated
+        expr: max by (job) (shardforge_under_replicated_shards) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} shards of {{ $labels.job }} have too few working copies."
+      - alert: ShardForgeDiskFull
+        expr: shardforge_disk_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full."
+      - alert: ShardForgeDiskFillsUp
+        expr: predict_linear(shardforge_disk_free_bytes[1h], 6 * 3600) < 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "At this rate, the disk of {{ $labels.instance }} is full within six hours."
+      - alert: ShardForgeReplicaDamaged
+        expr: shardforge_damaged_replicas + shardforge_stopped_replicas > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has replicas that are damaged or have stopped."
+      - alert: ShardForgeCertificateExpires
+        expr: shardforge_certificate_expiry_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "security.{{ $labels.key }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+      - alert: ShardForgeReloadFailed
+        expr: increase(shardforge_reloads_failed_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused its new configuration or certificate."
+      - alert: ShardForgeLoginsFail
+        expr: sum by (job) (increase(shardforge_logins_failed_total[10m])) > 50
+        labels: {severity: warning}
+        annotations:
+          summary: "Many logins to {{ $labels.job }} fail. error.log has their addresses."

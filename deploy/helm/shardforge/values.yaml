@@ -1,0 +1,23 @@
+# No image is published. Build one from deploy/Dockerfile, and push it to your registry.
+image: shardforge:0.1.0
+
+# To shrink the cluster, first run `shardforge cluster leave` for the pods with the highest numbers.
+replicas: 3
+
+# A Secret with the keys password and cluster-key. The default is the name of the release.
+secret: ""
+
+# A Secret with the files of `shardforge cert node '*.RELEASE-nodes.NAMESPACE.svc' --name RELEASE`. Empty: no TLS.
+certsSecret: ""
+
+storage:
+  size: 20Gi
+  className: ""
+
+resources:
+  requests:
+    cpu: "1"
+    memory: 2Gi
+
+# Further variables, such as SHARDFORGE_SQL_MAX_CONNECTIONS: "200".
+env: {}

@@ -1,0 +1,1 @@
+"""Going live: one command line for all nodes, certificates, the console, and the files of `deploy/`."""

@@ -1,0 +1,97 @@
+"""The console in Chromium. With SCREENSHOTS set to a folder, the test leaves pictures there."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import psycopg
+import pytest
+from playwright.sync_api import Page, expect, sync_playwright
+
+from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.commands import command
+from tests.e2e.servers import free_port
+
+CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
+MARKUP = "<script>window.broken=1</script><img src=x onerror=broken=1>"
+
+pytestmark = [pytest.mark.e2e, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
+
+
+@pytest.fixture
+def page() -> Iterator[Page]:
+    expect.set_options(timeout=60_000)
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=CHROMIUM)
+        yield browser.new_page(viewport={"width": 1280, "height": 900})
+        browser.close()
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
+    made = ClusterProcesses(tmp_path, settings={"SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "4"})
+    yield made
+    made.kill()
+
+
+def photograph(page: Page, name: str) -> None:
+    if folder := os.environ.get("SCREENSHOTS"):
+        page.screenshot(path=Path(folder, f"{name}.png"), full_page=True)
+
+
+def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(page: Page, cluster: ClusterProcesses) -> None:
+    port, faults, requested = free_port(), [], set()
+    first = cluster.add("--metrics-port", str(port))
+    cluster.grow(3)
+    with first.connect() as client, cluster.nodes[2].connect() as other, ThreadPoolExecutor() as threads:
+        client.execute(f'CREATE TABLE "{MARKUP}" (id int PRIMARY KEY, tag text)')
+        client.execute(f"INSERT INTO \"{MARKUP}\" SELECT g, 't' || g FROM generate_series(1, 4000) g; ANALYZE")
+        for number in range(20):
+            other.execute(f"SELECT id FROM \"{MARKUP}\" WHERE tag = 't{number}'")
+        command("backup", "create", cluster.folder / "backup", "--host", first.advertised).check_returncode()
+        client.execute("ALTER ROLE shardforge PASSWORD 'right'")
+        client.execute("ALTER SYSTEM SET security.authentication = 'scram-sha-256'")
+
+        page.on("pageerror", lambda error: faults.append(error.message))
+        page.on("request", lambda request: requested.add(request.url.split("/")[2]))
+        page.goto(f"http://127.0.0.1:{port}/")
+        for password in ("wrong", "right"):
+            page.get_by_label("Password").fill(password)
+            page.get_by_role("button", name="Log in").click()
+            if password == "wrong":
+                expect(page.locator("#login-error")).to_contain_text("Password authentication failed")
+        expect(page.locator("#health")).to_contain_text("The cluster is healthy: all 3 nodes answer")
+        expect(page.locator("#backups")).to_contain_text("Last backup")
+
+        third = page.locator(".node", has_text="Node 3")
+        cluster.nodes[3].kill()
+        expect(third).to_have_class(re.compile("down"))
+        expect(third).to_have_css("border-top-color", "rgb(198, 40, 40)")
+        expect(page.locator("#health")).to_contain_text("node 3 does not answer")
+        photograph(page, "degraded")
+        cluster.nodes[3].start()
+        expect(third).not_to_have_class(re.compile("down"))
+        expect(page.locator("#health")).to_contain_text("healthy")
+
+        costly = page.locator("#statements .row", has_text="WHERE tag = $1")
+        costly.get_by_role("button", name="Plan").click()
+        expect(costly.locator(".advice")).to_contain_text(f'CREATE INDEX ON "{MARKUP}" (tag)')
+
+        slow = threads.submit(other.execute, f"SELECT pg_sleep(100), '{MARKUP}'")
+        running = page.locator("#sessions .row", has_text="pg_sleep")
+        expect(running).to_contain_text(MARKUP)
+        page.set_viewport_size({"width": 380, "height": 800})
+        assert page.evaluate("document.documentElement.scrollWidth") <= 380
+        photograph(page, "narrow")
+        running.get_by_role("button", name="Cancel").click()
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            slow.result(60)
+    assert (faults, requested, page.evaluate("window.broken")) == ([], {f"127.0.0.1:{port}"}, None)
+    assert page.locator("main script, main img").count() == 0
+    page.get_by_role("button", name="Log out").click()
+    expect(page.get_by_label("Password")).to_be_visible()
