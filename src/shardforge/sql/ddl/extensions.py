@@ -16,6 +16,7 @@ from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.privileges.grants import grant
 from shardforge.sql.ddl.usertypes.domains import create_domain
 from shardforge.sql.ddl.views.query import DependentViews
 from shardforge.sql.ddl.views.statements import create_view
@@ -94,8 +95,10 @@ async def create_extension(ddl: Ddl, node: Node) -> str:
         await create_domain(ddl, statement.node["CreateDomainStmt"], name)
     ddl.inside = (schema.name,)
     for view, shown in _VIEWS.get(name, {}).items():
-        [statement] = parse(f"CREATE VIEW {quote_qualified(schema.name, view)} AS SELECT * FROM {shown}")
-        await create_view(ddl, statement.node["ViewStmt"])
+        place = quote_qualified(schema.name, view)
+        creation, permission = parse(f"CREATE VIEW {place} AS SELECT * FROM {shown}; GRANT SELECT ON {place} TO PUBLIC")
+        await create_view(ddl, creation.node["ViewStmt"])
+        await grant(ddl, permission.node["GrantStmt"])
         made = ddl.catalog.relation_in(schema, view)
         assert isinstance(made, View), "just made"
         await ddl.put(replace(made, extension=name))
