@@ -24,8 +24,8 @@ class Watch:
     def __init__(self, after: int = 60, least: int = 1) -> None:
         config = replace(Config().sharding, merge_after_sec=after, initial_shard_count=least)
         self.sticky: set[ShardId] = set()
-        self.controller: Any = SimpleNamespace(view=lambda: view(1, 2, 3))
-        self.merging = ShardMerger(self.controller, cast("Clock", None), config)
+        self.controller: Any = SimpleNamespace(view=lambda: view(1, 2, 3), config=replace(Config(), sharding=config))
+        self.merging = ShardMerger(self.controller, cast("Clock", None))
 
     def look(
         self,

@@ -309,7 +309,7 @@ async def test_a_node_of_no_cluster_may_ask_what_is_open(loop: str) -> None:
         two.network.serve("secret", echo)
         two.network.serve_strangers("join", echo)
         joining = PeerNetwork(NodeId(9), "", random.Random(1))
-        assert await joining.ask(two.address, "join", b"me", 5) == b"%d:me" % Standing.LOCAL
+        assert await joining.ask(two.address, "join", b"me", 5) == b"%d:me" % Standing.UNKNOWN
         error = await failure_of(joining.ask(two.address, "secret", b"me", 5))
         assert error.sqlstate == "42501"
         await joining.close()
