@@ -6,6 +6,7 @@ import operator
 from decimal import ROUND_HALF_UP, Decimal
 
 from shardforge.errors import QueryError
+from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US, EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.positions import snapshot_parts
 
@@ -15,6 +16,12 @@ implements("pg_lsn_cmp")(lambda one, other: (one > other) - (one < other))
 implements("pg_lsn_larger")(max)
 implements("pg_lsn_smaller")(min)
 implements("pg_lsn_mi", "pg_wal_lsn_diff")(lambda one, other: Decimal(one - other))
+
+
+@implements("pg_current_wal_lsn", "pg_current_wal_insert_lsn", "pg_current_wal_flush_lsn", context=True)
+def current_position(context: EvalContext) -> int:
+    """A position behind every commit so far. Positions are the timestamps of commits."""
+    return int(context.session.unique_us()) + UNIX_EPOCH_TO_2000_US
 
 
 def _lsn(number: Decimal, verb: str) -> int:
