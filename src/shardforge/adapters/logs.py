@@ -13,6 +13,7 @@ from pathlib import Path
 import structlog
 
 ROOT = "shardforge"
+_EARLY = "early"
 FILES = {"shardforge.query": "query.log", "shardforge.error": "error.log"}
 _CHAIN: list[structlog.typing.Processor] = [
     structlog.stdlib.add_log_level,
@@ -43,10 +44,18 @@ def console(name: str = "") -> logging.Handler:
     return handler
 
 
+def speak_early() -> None:
+    """Write to standard error until `open_logs`: a node may wait for its cluster before it has a folder."""
+    handler = console()
+    handler.name = _EARLY
+    logging.getLogger(ROOT).addHandler(handler)
+
+
 def open_logs(folder: Path, level: str, name: str = "") -> list[logging.Handler]:
     """Start writing the three logs into `folder`; the handlers are for `close_logs`. `name`: see `console`."""
     root = logging.getLogger(ROOT)
     root.propagate = False
+    root.handlers = [handler for handler in root.handlers if handler.name != _EARLY]
     handlers = [_handler(folder / "system.log"), console(name)]
     for handler in handlers:
         root.addHandler(handler)

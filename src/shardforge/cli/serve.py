@@ -15,6 +15,7 @@ import uvloop
 from shardforge.adapters.alarm import Alarm
 from shardforge.adapters.collector import OldGarbage, keep_young_objects_few, relax_collector
 from shardforge.adapters.files import allow_many_files
+from shardforge.adapters.logs import speak_early
 from shardforge.adapters.recursion import allow_deep_statements
 from shardforge.config import Config, join_address
 from shardforge.config.values import is_wildcard
@@ -32,6 +33,7 @@ def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node]
 
     `ready` is called once, when the node runs. Raises DatabaseError.
     """
+    speak_early()
     allow_deep_statements()
     files = allow_many_files()
     if config.sql.max_connections > files // 2:
