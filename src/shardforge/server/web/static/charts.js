@@ -25,7 +25,10 @@ function newPlot(place, lines) {
     width: place.clientWidth,
     height: HEIGHT,
     cursor: { y: false, drag: { x: false } },
-    scales: { y: { range: (_, __, most) => [0, most ? most * 1.1 : 1] } },
+    scales: {
+      x: { range: (_, first, last) => [Math.min(first, last - 60), last] },
+      y: { range: (_, __, most) => [0, most ? most * 1.1 : 1] },
+    },
     axes: [
       { ...axis, size: 28, space: 80, values: (_, ticks) => ticks.map(clock) },
       { ...axis, size: 46, values: (_, ticks) => ticks.map(short.format) },
