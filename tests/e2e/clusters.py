@@ -135,12 +135,15 @@ class ClusterProcesses:
         return self.left[-1]
 
     def settle(self) -> dict[str, Any]:
-        """Return the status once every shard has a leader and all of its replicas."""
-        return self.until(
-            lambda status: (
-                not status["under_replicated_shards"] and not status["unavailable_shards"] and status["serving_node"]
-            )
-        )
+        """Return the status once every shard has a leader, and all the replicas that there are nodes for."""
+
+        def settled(status: dict[str, Any]) -> bool:
+            nodes = len(status["nodes"])
+            everywhere = all(len(shard["voters"] + shard["learners"]) == nodes for shard in status["shards"])
+            whole = everywhere if nodes < status["copies_wanted"] else not status["under_replicated_shards"]
+            return whole and not status["unavailable_shards"] and status["serving_node"]
+
+        return self.until(settled)
 
     def until(self, wanted: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
         """Return the first status that is as wanted."""

@@ -78,7 +78,7 @@ def test_an_observer_holds_everything_and_is_not_missed(cluster: ClusterProcesse
     status = cluster.until(learns_everything)
     assert [node["observer"] for node in status["nodes"]] == [False, False, False, True]
     assert not status["under_replicated_shards"]
-    assert "never" in shown(cluster, "nodes")
+    assert "observer" in shown(cluster, "nodes")
     assert str(OBSERVER) in shown(cluster, "shards")
 
     with observer.connect() as connection:

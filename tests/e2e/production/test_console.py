@@ -33,10 +33,19 @@ def page() -> Iterator[Page]:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
+def port() -> int:
+    return free_port()
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, port: int) -> Iterator[ClusterProcesses]:
     made = ClusterProcesses(tmp_path, settings={"SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "4"})
-    yield made
-    made.kill()
+    try:
+        made.add("--metrics-port", str(port))
+        made.grow(3)
+        yield made
+    finally:
+        made.kill()
 
 
 def photograph(page: Page, name: str) -> None:
@@ -44,10 +53,8 @@ def photograph(page: Page, name: str) -> None:
         page.screenshot(path=Path(folder, f"{name}.png"), full_page=True)
 
 
-def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(page: Page, cluster: ClusterProcesses) -> None:
-    port, faults, requested = free_port(), [], set()
-    first = cluster.add("--metrics-port", str(port))
-    cluster.grow(3)
+def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(cluster, port, page):
+    first, faults, requested = cluster.nodes[1], [], set()
     with first.connect() as client, cluster.nodes[2].connect() as other, ThreadPoolExecutor() as threads:
         client.execute(f'CREATE TABLE "{MARKUP}" (id int PRIMARY KEY, tag text)')
         client.execute(f"INSERT INTO \"{MARKUP}\" SELECT g, 't' || g FROM generate_series(1, 4000) g; ANALYZE")

@@ -25,7 +25,7 @@ pytestmark = [
 
 NODES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 DESK = "10.0.0.9"
-IDS = "'import json, sys; print(*(node[\"id\"] for node in json.load(sys.stdin)[\"nodes\"]))'"
+IDS = '\'import json, sys; print(*(node["id"] for node in json.load(sys.stdin)["nodes"]))\''
 SCP = '#!/bin/bash\ntarget="${@: -1}"\ncp -pr "${@:2:$#-2}" "../${target%:}/"\n'
 """The machines share one file system."""
 LOAD = """
@@ -61,7 +61,10 @@ class Machines:
             self._ip(
                 f"-n {hub} link add v{number} type veth peer name eth0 netns {space}",
                 f"-n {hub} link set v{number} master bridge up",
-                *(f"-n {space} {step}" for step in (f"addr add {host}/24 dev eth0", "link set eth0 up", "link set lo up")),
+                *(
+                    f"-n {space} {step}"
+                    for step in (f"addr add {host}/24 dev eth0", "link set eth0 up", "link set lo up")
+                ),
             )
         (folder / DESK / "deploy").symlink_to(ROOT / "deploy")
 
@@ -114,7 +117,12 @@ def test_the_manual_leads_to_a_cluster_that_bears_its_routine_work(machines: Mac
         return machines.type(check.replace("cluster status --check", f'sql -c "{text}"'))
 
     await_health("1 2 3")
-    assert run_sql("CREATE TABLE t AS SELECT -g AS id FROM generate_series(1, 200000) g; ALTER TABLE t ADD PRIMARY KEY (id)") == 0
+    assert (
+        run_sql(
+            "CREATE TABLE t AS SELECT -g AS id FROM generate_series(1, 200000) g; ALTER TABLE t ADD PRIMARY KEY (id)"
+        )
+        == 0
+    )
     (machines.folder / DESK / "load.py").write_text(LOAD)
     loads = [machines.begin(DESK, f"BASE={n * 10**6} exec python load.py", f"load{n}") for n in range(3)]
 
