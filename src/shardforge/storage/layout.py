@@ -25,7 +25,7 @@ import os
 import shutil
 import tomllib
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from threading import RLock
@@ -37,6 +37,7 @@ from shardforge.errors import StorageError
 from shardforge.storage.aside import FOLDER, link_aside, put_aside, shrink
 from shardforge.storage.damage import DamageError, unreadable
 from shardforge.storage.files import Files, OsFiles, failure, write_whole
+from shardforge.storage.flat_toml import Value, as_toml
 from shardforge.storage.rocksdb.engine_folders import DATA, interrupted, put_in_place
 from shardforge.storage.space import Disk
 
@@ -525,7 +526,7 @@ class DataDirectory:
 
     def _write(self, path: Path, values: Mapping[str, Value], version: int = 1) -> None:
         with self._writing:
-            self._keep_both(path, _toml({"format_version": version, **values}))
+            self._keep_both(path, as_toml({"format_version": version, **values}))
 
     def _keep_both(self, path: Path, content: bytes) -> None:
         """Write a file and its copy, with a checksum behind the content."""
@@ -544,24 +545,6 @@ class DataDirectory:
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
-
-
-Value = str | int | Sequence[int] | Sequence[str]
-
-
-def _toml(values: Mapping[str, Value]) -> bytes:
-    return "".join(f"{name} = {_toml_value(value)}\n" for name, value in values.items()).encode()
-
-
-def _toml_value(value: Value) -> str:
-    if isinstance(value, int):
-        return str(value)
-    if isinstance(value, str):
-        escaped = "".join(
-            f"\\u{ord(letter):04x}" if letter in '"\\' or not letter.isprintable() else letter for letter in value
-        )
-        return f'"{escaped}"'
-    return f"[{', '.join(_toml_value(item) for item in value)}]"
 
 
 def _refusal(path: Path, what: str) -> StorageError:
