@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.sim.run import simulate
-from shardforge.sql.catalog.sharing.journal import Publication
+from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.statistics import differences, sampling
 from shardforge.sql.statistics.renewal import Renewer
 from shardforge.sql.statistics.reports import REPORT
@@ -16,13 +16,13 @@ from tests.sim.scenes import Cluster, run_scene, until
 
 @pytest.fixture
 def published(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """The rows by each publication of statistics. A few changes are enough for one."""
+    """The rows by each revision of statistics. A few changes are enough for one."""
     rows: list[float] = []
     publish = Renewer._published
 
-    def noted(renewer: Renewer, publication: Publication) -> None:
-        rows.extend(found.rows for found in publication.statistics.values() if found is not None)
-        publish(renewer, publication)
+    def noted(renewer: Renewer, revision: Revision) -> None:
+        rows.extend(found.rows for found in revision.statistics.values() if found is not None)
+        publish(renewer, revision)
 
     monkeypatch.setattr(Renewer, "_published", noted)
     monkeypatch.setattr(differences, "FEW_ROWS", 2)

@@ -21,7 +21,7 @@ from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
-from shardforge.sql.catalog.sharing.journal import Publication
+from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.peers import CALL_SECONDS
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.txn.coordinator import (
@@ -70,8 +70,8 @@ class Purger:
     async def _want(self) -> None:
         self._wanted.set()
 
-    def _installed(self, publication: Publication) -> None:
-        if publication.changes and self._store.controls:
+    def _installed(self, revision: Revision) -> None:
+        if revision.changes and self._store.controls:
             self._wanted.set()
 
     async def _building(self, _sender: int = 0, _: None = None) -> list[bytes]:

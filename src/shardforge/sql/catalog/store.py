@@ -36,7 +36,7 @@ from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.roles import DATABASE_OWNER, memberships
 from shardforge.sql.catalog.sharing import journal
 from shardforge.sql.catalog.sharing.bootstrap import prepare
-from shardforge.sql.catalog.sharing.journal import Publication
+from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.notes import Notes
 from shardforge.sql.catalog.sharing.peers import Peers
 from shardforge.sql.catalog.sharing.publisher import Publisher
@@ -107,7 +107,7 @@ class CatalogStore:
         """The oids of `note_unseen` that no commit has told the other processes yet."""
         self.position = 0
         """The newest entry of the log that is installed."""
-        self.listeners: list[Callable[[Publication], None]] = []
+        self.listeners: list[Callable[[Revision], None]] = []
         """These get each entry once it is installed, whichever process has committed it."""
         self.statistics: dict[TablePlace, TableStatistics] = {}
         """The stored statistics, also of tables that have gone or have other rows by now."""
@@ -179,7 +179,7 @@ class CatalogStore:
         for change in changes:
             if isinstance(change.descriptor, Table):
                 self._note_redefined(before, change, Timestamp(times[change.id]), filled=True)
-        self._tell(Publication(position, changes, dict(self.statistics), False, ()))
+        self._tell(Revision(position, changes, dict(self.statistics), False, ()))
 
     async def _definition_times(self, descriptors: list[Described]) -> dict[int, int]:
         """Readers of the past may begin before this membership: any change of a descriptor then counts."""
@@ -308,15 +308,15 @@ class CatalogStore:
         else:
             self.install(found[0], found[1])
 
-    def install(self, publication: Publication, timestamp: Timestamp, overlay: CatalogSnapshot | None = None) -> None:
+    def install(self, revision: Revision, timestamp: Timestamp, overlay: CatalogSnapshot | None = None) -> None:
         """Make the log's next entry everybody's in this process. `overlay` has its changes applied already."""
-        if publication.position <= self.position:
+        if revision.position <= self.position:
             return
-        self.position, changes = publication.position, publication.changes
+        self.position, changes = revision.position, revision.changes
         if changes:
             self.changed = max(self.changed, timestamp)
             self._forget_seen()
-            self.readable_from.update(dict.fromkeys(publication.unseen, timestamp))
+            self.readable_from.update(dict.fromkeys(revision.unseen, timestamp))
             for change in changes:
                 self._note_redefined(self._current, change, timestamp, filled=False)
             for database_id, current in list(self._current.items()):
@@ -326,12 +326,12 @@ class CatalogStore:
                     else:
                         self._current[database_id] = current.advanced(changes)
             self._install_databases(changes)
-        self._use_statistics(publication.statistics)
-        self._tell(publication)
+        self._use_statistics(revision.statistics)
+        self._tell(revision)
 
-    def _tell(self, publication: Publication) -> None:
+    def _tell(self, revision: Revision) -> None:
         for listener in self.listeners:
-            listener(publication)
+            listener(revision)
 
     def _use_statistics(self, renewals: Renewals) -> None:
         by_database: dict[int, dict[int, TableStatistics]] = {}

@@ -22,7 +22,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import preemptible, takes_long
 from shardforge.sql.bind.environment import Variables
-from shardforge.sql.catalog.sharing.journal import Publication
+from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import Executable
 from shardforge.sql.execute.reshaping import run_undescribed
@@ -156,7 +156,7 @@ class Session(SessionState):
             return False
         transaction, self._transaction = self._transaction, None
         cancelled = False
-        logged: Publication | None = None
+        logged: Revision | None = None
         failure: BaseException | None = None
         try:
             if not self.commits_plainly and not await preemptible(on_commit.before_commit(self, transaction)):

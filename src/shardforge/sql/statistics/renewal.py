@@ -27,7 +27,7 @@ from shardforge.scheduler.yielding import each, preemptible, yield_point
 from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
-from shardforge.sql.catalog.sharing.journal import Publication
+from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.statistics import Renewals, TablePlace, TableStatistics, encode_statistics, statistics_key
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.statistics.changes import ChangeCounts, Tally
@@ -52,7 +52,7 @@ PATIENCE_SECONDS: Final = 10.0
 """How long a sample waits for its table to come to rest, unless the table has doubled."""
 SAMPLES_APART_SECONDS: Final = 1.0
 DRIFT_SECONDS_MAX: Final = 60.0
-"""While values keep changing, the time between two publications doubles up to this."""
+"""While values keep changing, the time between two revisions doubles up to this."""
 _FIRST_PAUSE: Final = 0.25
 _STEADY_PAUSE: Final = 50
 """A table that has not doubled is left alone for so many times as long as its sample took."""
@@ -164,12 +164,12 @@ class Renewer:
         watch.offered = tally.count
         return tally.landmarks
 
-    def _published(self, publication: Publication) -> None:
+    def _published(self, revision: Revision) -> None:
         """Some process has committed definitions or statistics."""
-        for change in publication.changes:
+        for change in revision.changes:
             if change.kind == "relation":
                 self._follow((change.database_id, change.id))
-        for place in publication.statistics if publication.analyzed and self._reports.sums else ():
+        for place in revision.statistics if revision.analyzed and self._reports.sums else ():
             self._unstored.pop(place, None)
             self._follow(place)
             if (watch := self._watches.get(place)) is not None:

@@ -26,7 +26,7 @@ SLOTS: Final = 256
 """A process that has missed more entries reads the whole catalog again."""
 
 
-class Publication(NamedTuple):
+class Revision(NamedTuple):
     """The changes that one commit has made to the catalog."""
 
     position: int
@@ -53,18 +53,18 @@ def position_in(stored: bytes | None) -> int:
     return 0 if stored is None else codec.decode_int(stored)
 
 
-async def append(transaction: Transaction, publication: Publication) -> Publication:
+async def append(transaction: Transaction, revision: Revision) -> Revision:
     """Write the next entry, and return it with its position. Other DDL cannot commit until the transaction ends."""
-    content = await run_preemptible(_encode, publication)
+    content = await run_preemptible(_encode, revision)
     transaction.lock_timeout_ms = 0  # only another commit is waited for
     position = position_in((await transaction.claim(POSITION_KEY))[1]) + 1
     await transaction.claim(_slot(position))
     transaction.put(POSITION_KEY, codec.encode(position))
     transaction.put(_slot(position), position.to_bytes(8) + content)
-    return publication._replace(position=position)
+    return revision._replace(position=position)
 
 
-async def read(coordinator: Coordinator, position: int) -> tuple[Publication, Timestamp] | None:
+async def read(coordinator: Coordinator, position: int) -> tuple[Revision, Timestamp] | None:
     """A committed entry and the timestamp of its commit; None when a later entry has replaced it."""
     timestamp, stored = await coordinator.newest(_slot(position))
     if stored is None or int.from_bytes(stored[:8]) != position:
@@ -76,22 +76,22 @@ def _slot(position: int) -> bytes:
     return meta_key("cataloglog", position % SLOTS)
 
 
-def _encode(publication: Publication) -> bytes:
+def _encode(revision: Revision) -> bytes:
     # A transaction may change one relation a thousand times. Other objects need each step, as they may swap names.
-    last = {change.id: change for change in publication.changes if change.kind == "relation"}
+    last = {change.id: change for change in revision.changes if change.kind == "relation"}
     rows = []
-    for change in publication.changes:
+    for change in revision.changes:
         yield_point()
         kind, database, oid, descriptor = change
         if kind != "relation" or last[oid] is change:
             rows.append((kind, database, oid, None if descriptor is None else codec.encode_row(database, descriptor)))
-    statistics = list(publication.statistics.items())
-    return msgspec.msgpack.encode(_Content(rows, statistics, publication.analyzed, list(publication.unseen)))
+    statistics = list(revision.statistics.items())
+    return msgspec.msgpack.encode(_Content(rows, statistics, revision.analyzed, list(revision.unseen)))
 
 
-def _decode(position: int, stored: bytes) -> Publication:
+def _decode(position: int, stored: bytes) -> Revision:
     content, changes = _decoder.decode(memoryview(stored)[8:]), []
     for kind, database, oid, row in content.changes:
         yield_point()
         changes.append(Change(kind, database, oid, None if row is None else codec.decode_row(row)[1]))
-    return Publication(position, changes, dict(content.statistics), content.analyzed, content.unseen)
+    return Revision(position, changes, dict(content.statistics), content.analyzed, content.unseen)

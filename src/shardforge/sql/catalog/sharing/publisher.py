@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog.sharing import journal
-from shardforge.sql.catalog.sharing.journal import Publication
+from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers, outcome_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.catalog.statistics import Renewals
@@ -26,7 +26,7 @@ _APART_SECONDS: Final = 0.2
 
 
 class Publisher:
-    """The publications of one process."""
+    """The revisions of one process."""
 
     def __init__(self, catalog: CatalogStore, peers: Peers) -> None:
         self._catalog = catalog
@@ -54,41 +54,41 @@ class Publisher:
         if (announcement := self.committed(logged, transaction, awaited=bool(changes))) is not None:
             await announcement
 
-    def _decided(self, publication: Publication | None, transaction: Transaction, committed: bool) -> None:
+    def _decided(self, revision: Revision | None, transaction: Transaction, committed: bool) -> None:
         if committed:
-            self.committed(publication, transaction, awaited=False)
+            self.committed(revision, transaction, awaited=False)
 
-    async def log(self, transaction: Transaction, overlay: CatalogSnapshot) -> Publication | None:
+    async def log(self, transaction: Transaction, overlay: CatalogSnapshot) -> Revision | None:
         """Log a session's changes as the last work before its commit; None: it has made none."""
         analyzed = {(overlay.database.id, oid): found for oid, found in overlay.statistics.uncommitted.items()}
         return await self._log(transaction, overlay.changes, analyzed, analyzed=True)
 
     async def _log(
         self, transaction: Transaction, changes: Sequence[Change], statistics: Renewals, *, analyzed: bool
-    ) -> Publication | None:
+    ) -> Revision | None:
         if not changes and not statistics:
             return None
         unseen = self._catalog.filled_for(changes)
-        publication = await journal.append(transaction, Publication(0, changes, statistics, analyzed, unseen))
-        await self._catalog.reach(publication.position - 1)  # so the commit can be installed without waiting
-        return publication
+        revision = await journal.append(transaction, Revision(0, changes, statistics, analyzed, unseen))
+        await self._catalog.reach(revision.position - 1)  # so the commit can be installed without waiting
+        return revision
 
     def committed(
         self,
-        publication: Publication | None,
+        revision: Revision | None,
         transaction: Transaction,
         overlay: CatalogSnapshot | None = None,
         *,
         awaited: bool,
     ) -> asyncio.Task[None] | None:
         """Install a logged commit. Returns the task that tells the other processes, if there is one to be `awaited`."""
-        if publication is None:
+        if revision is None:
             return None
-        self._catalog.install(publication, transaction.timestamp, overlay)
+        self._catalog.install(revision, transaction.timestamp, overlay)
         if not self._peers.others:
             return None
         if awaited:
-            return self._peers.tasks.spawn(self._peers.tell(PUBLISHED, publication.position))
+            return self._peers.tasks.spawn(self._peers.tell(PUBLISHED, revision.position))
         if not self._unannounced:
             _ = self._peers.tasks.spawn(self._announce_at_leisure())
         self._unannounced = self._catalog.position

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from shardforge.sql.catalog.sharing.journal import Publication
+from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.instance import Instance
@@ -50,7 +50,7 @@ async def _decision(transaction: Transaction) -> None:
         transaction.on_end = None
 
 
-def publish(session: SessionState, transaction: Transaction, logged: Publication) -> asyncio.Task[None] | None:
+def publish(session: SessionState, transaction: Transaction, logged: Revision) -> asyncio.Task[None] | None:
     """Install a committed transaction's definitions, and unlock its tables.
 
     Returns the task that tells the other processes, unless only temporary objects have changed.
@@ -107,7 +107,7 @@ async def given_back(session: SessionState) -> None:
 def finish_in_background(
     session: SessionState,
     transaction: Transaction,
-    logged: Publication | None,
+    logged: Revision | None,
     advisory: SessionLocks,
     drop_temporary: Callable[[], None],
 ) -> None:
