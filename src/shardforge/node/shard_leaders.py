@@ -23,6 +23,7 @@ from shardforge.shard.services import ShardServices
 from shardforge.shard.waiting import Signal, settle
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot
+from shardforge.storage.files import off_loop
 
 SURVEY_PAIRS = 3_000
 """The number of pairs that are examined on a thread at a time."""
@@ -152,7 +153,7 @@ class ShardLeaders:
         await replica.flush()
         size = replica.size_bytes
         survey = Survey(size)
-        weights = await self._blocking.run(partial(replica.engine.weights, start, end))
+        weights = await off_loop(self._blocking, partial(replica.engine.weights, start, end), "read a shard")
         if weights is None:
             await self._survey_pairs(replica, survey)
         for key, weight in weights or ():
@@ -167,7 +168,7 @@ class ShardLeaders:
         state = replica.engine.snapshot()
         try:
             place, end = mvcc.versions_of(span.start, span.end)
-            while pairs := await self._blocking.run(partial(_pairs, state, place, end)):
+            while pairs := await off_loop(self._blocking, partial(_pairs, state, place, end), "read a shard"):
                 for key, value in pairs:
                     survey.add(mvcc.key_of(key), len(key) + len(value))
                 place = pairs[-1][0] + b"\x00"
@@ -230,7 +231,7 @@ class ShardLeaders:
         span, state = replica.descriptor.span, replica.engine.snapshot()
         spans = [(max(start, at), end) for start, end in sorted(mvcc.everything_of(span.start, span.end)) if at < end]
         try:
-            return await self._blocking.run(partial(_page_of, state, spans))
+            return await off_loop(self._blocking, partial(_page_of, state, spans), "read a shard")
         finally:
             state.close()
 

@@ -11,10 +11,14 @@ import errno
 import fcntl
 import os
 import threading
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from shardforge.errors import StorageError
+from shardforge.ports import Blocking
+
+T = TypeVar("T")
 
 FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """On macOS, fsync leaves the bytes in the drive's cache. This command of fcntl empties the cache too."""
@@ -185,6 +189,14 @@ def no_space() -> NoSpaceError:
 def is_full(error: OSError) -> bool:
     """Whether a file operation failed because there is no room."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+async def off_loop(blocking: Blocking, call: Callable[[], T], doing: str) -> T:
+    """The result of a call that uses the disk, made on a thread. Raises: its `failure`."""
+    try:
+        return await blocking.run(call)
+    except OSError as error:
+        raise failure(error, doing) from error
 
 
 def failure(error: OSError, doing: str) -> StorageError:

@@ -27,6 +27,7 @@ from shardforge.shard.calls import NOTHING, Calls, Method, R
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
 from shardforge.storage.engine import Snapshot
+from shardforge.storage.files import off_loop
 
 VERIFY_SECONDS = 300.0
 TAKE_SECONDS = 240.0
@@ -100,7 +101,7 @@ async def digest_of(state: Snapshot, blocking: Blocking) -> Digest:
 
     place: bytes | None = _START
     while place is not None:
-        place = await blocking.run(partial(stretch, place))
+        place = await off_loop(blocking, partial(stretch, place), "read a shard")
     return Digest(hashed.hexdigest(), pairs, size)
 
 

@@ -45,6 +45,7 @@ from shardforge.shard.reader import LargeRowError, overlaid, too_old
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Outline, Pair, Walk
+from shardforge.storage.files import off_loop
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap, read_past
 from shardforge.storage.version_scan import VersionScan
@@ -366,7 +367,9 @@ async def landmarks_in(leader: Leader, call: LandmarksIn) -> Answer:
     start, end = max(call.start, leader.descriptor.span.start), min(call.end, leader.descriptor.span.end)
     if start >= end:
         return Landmarks([])
-    slices = await leader.leaders.blocking.run(partial(leader.engine.weights, *mvcc.versions_of(start, end)))
+    slices = await off_loop(
+        leader.leaders.blocking, partial(leader.engine.weights, *mvcc.versions_of(start, end)), "read a shard"
+    )
     return Landmarks([mvcc.key_of(key) for key, _ in slices or []])
 
 

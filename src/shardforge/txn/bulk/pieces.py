@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from shardforge.errors import TransactionError
 from shardforge.ids import TxnId
@@ -13,9 +12,7 @@ from shardforge.ports import Blocking
 from shardforge.shard.access import Shard, ask_all
 from shardforge.shard.command import Command, Piece
 from shardforge.shard.leader.messages import Order
-from shardforge.storage.files import failure
-
-T = TypeVar("T")
+from shardforge.storage.files import off_loop
 
 ATTEMPTS_MAX: Final = 10
 """Files are made at most so often, while leaders change."""
@@ -41,12 +38,12 @@ class RefusedError(Exception):
 
 async def count_of(blocking: Blocking, path: str) -> int:
     """How many pieces a file has. Raises: StorageError."""
-    return await _done(blocking, lambda: -(-Path(path).stat().st_size // PIECE_BYTES))
+    return await off_loop(blocking, lambda: -(-Path(path).stat().st_size // PIECE_BYTES), "send a file")
 
 
 async def remove(blocking: Blocking, path: str) -> None:
     """Remove a file that has been sent. Raises: StorageError."""
-    await _done(blocking, partial(Path(path).unlink, missing_ok=True))
+    await off_loop(blocking, partial(Path(path).unlink, missing_ok=True), "send a file")
 
 
 async def order(shard: Shard, txn: TxnId, *commands: Command, step: int = 0) -> None:
@@ -64,16 +61,12 @@ async def send(shard: Shard, txn: TxnId, blocking: Blocking, path: str, name: by
     count = await count_of(blocking, path)
     for first in range(0, count, PIECES_UNDER_WAY):
         numbers = range(first, min(first + PIECES_UNDER_WAY, count))
-        pieces = [Piece(0, name, n, await _done(blocking, partial(_read, path, n * PIECE_BYTES))) for n in numbers]
+        pieces = [
+            Piece(0, name, n, await off_loop(blocking, partial(_read, path, n * PIECE_BYTES), "send a file"))
+            for n in numbers
+        ]
         await order(shard, txn, *pieces, step=step)
     return count
-
-
-async def _done(blocking: Blocking, call: Callable[[], T]) -> T:
-    try:
-        return await blocking.run(call)
-    except OSError as error:
-        raise failure(error, "send a file") from error
 
 
 def _read(path: str, offset: int) -> bytes:
