@@ -144,10 +144,10 @@ def test_a_minority_reads_the_past_and_writes_nothing() -> None:
         assert [await run(past, sql) for sql in reads] == [[(100,)], [(7,)]]
         for sql in ("INSERT INTO t VALUES (-1)", "DELETE FROM t", "CREATE TABLE u (a int)", "TRUNCATE t"):
             assert (await failure(past, sql)).sqlstate == "25006"
+        connected = await cluster.session(3)
         for replica in cluster[3].host.replicas:  # as when the node is back, and what was removed meanwhile arrives
             replica.kept_from = stale.standby.follower.timestamp + 1
         assert [(await failure(past, sql)).sqlstate for sql in reads] == ["72000"] * 2
-        connected = await cluster.session(3)
         cluster.heal()
         await until(lambda: stale.standby is None)
         assert await connected.outcome("SELECT 1") in ("57P01", "08006")
