@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, MutableMapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, MutableMapping, Sequence
+from contextlib import aclosing
 from itertools import groupby
 from typing import NamedTuple
 
@@ -45,20 +46,25 @@ class Change(NamedTuple):
 class Feed:
     """Made by `open`. Close it: until then, versions since where it stands are kept."""
 
-    def __init__(self, coordinator: Coordinator, keys: Keys, since: Timestamp) -> None:
+    def __init__(self, coordinator: Coordinator, keys: Keys, since: Timestamp, hints_max: int | None = None) -> None:
         self.coordinator = coordinator
         self.position = since
         """Everything up to here has been handed out."""
         self.hints: list[Hint] = Pile()
-        self.subscription = Subscription(coordinator, keys, since, self._keep, self._wake)
+        self.subscription = Subscription(coordinator, keys, since, self._keep, self._wake, hints_max)
         self._has_news = False
         self._news = Signal()
         coordinator.snapshots.pin(since)
 
     @classmethod
-    async def open(cls, coordinator: Coordinator, keys: Keys, since: Timestamp | None = None) -> Feed:
-        """The changes after a timestamp, which begin with a scan; None: after a moment within this call."""
-        feed = cls(coordinator, keys, coordinator.oracle.last if since is None else since)
+    async def open(
+        cls, coordinator: Coordinator, keys: Keys, since: Timestamp | None = None, *, hints_max: int | None = None
+    ) -> Feed:
+        """The changes after a timestamp, which begin with a scan; None: after a moment within this call.
+
+        `hints_max` is for callers of `due` that know `LARGE`.
+        """
+        feed = cls(coordinator, keys, coordinator.oracle.last if since is None else since, hints_max)
         try:
             await feed.subscription.pull(feed.position, 0)
             if since is None:
@@ -116,13 +122,13 @@ async def changes(feed: Feed) -> AsyncIterator[list[Change]]:
     while feed.position < until:
         due, reached, later = await feed.due(until)
         for at in range(0, len(due), BATCH):
-            if batch := await _read(feed.coordinator.access, due[at : at + BATCH]):
+            if batch := await read_changes(feed.coordinator.access, due[at : at + BATCH]):
                 yield batch
             await yield_now()
         feed.advance(reached, later)
 
 
-async def _read(access: Access, hints: Sequence[Hint]) -> list[Change]:
+async def read_changes(access: Access, hints: Sequence[Hint]) -> list[Change]:
     """The changes of the hints, by one call for each shard unless the rows are large."""
     values: dict[Hint, tuple[bytes | None, bytes | None]] = {}
     while len(values) < len(hints):
@@ -134,6 +140,19 @@ async def _read(access: Access, hints: Sequence[Hint]) -> list[Change]:
         for some, answer in zip(wanted.values(), answers, strict=True):
             values.update(zip(some, () if answer is None else answer.values, strict=False))
     return [Change(*hint, *values[hint]) for hint in hints if values[hint] != (None, None)]
+
+
+async def rows_at(
+    coordinator: Coordinator, keys: Keys, at: Timestamp
+) -> AsyncGenerator[list[tuple[bytes, bytes]], None]:
+    """The keys and values that are there at a timestamp whose versions are kept."""
+    transaction, owns = coordinator.begin_past(at), keys.owner()
+    try:
+        async with aclosing(transaction.scan_spans(keys.whole())) as chunks:
+            async for chunk in chunks:
+                yield [(key, value) for key, value in chunk if owns is None or owns(key)]
+    finally:
+        await transaction.rollback()
 
 
 class Net(NamedTuple):

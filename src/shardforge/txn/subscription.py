@@ -9,21 +9,24 @@ fail or be cancelled at any point. One runs at a time.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
 from shardforge.shard.access import Shard, ask_all
-from shardforge.shard.leader.messages import Bounds, Close, MovedError, Versions, VersionsIn
+from shardforge.shard.leader.messages import Bounds, Close, Versions, VersionsIn
 from shardforge.shard.leader.watches import Hint, Pull, Pulled, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
 HINTS_MAX = 50_000
 """The watches of a subscription share so many hints, but each may keep a quarter of them."""
+SPANS_AT_ONCE: Final = 32
+LARGE: Final = b""
+"""A hint with this key stands for a commit with too many keys to be kept: see `Subscription.hints_at`."""
 
 
 class Keys(Protocol):
@@ -68,8 +71,10 @@ class Subscription:
         since: Timestamp,
         deliver: Callable[[Sequence[Hint]], None],
         wake: Callable[[], None],
+        hints_max: int | None = None,
     ) -> None:
-        """`wake` is called when a pull may find something new."""
+        """`wake` is called when a pull may find something new. With `hints_max`, a larger commit comes as `LARGE`."""
+        self._hints_max = hints_max
         self.spans = sorted(keys.whole())
         self.owns = keys.owner()
         self.closed = since
@@ -155,7 +160,7 @@ class Subscription:
         return self._parts
 
     def _call(self, part: _Part, timestamp: Timestamp, marked_max: int | None) -> Pull:
-        share = HINTS_MAX // min(len(self._parts), 4)
+        share = (self._hints_max or HINTS_MAX) // min(len(self._parts), 4)
         return Pull(
             self._node, self._number, part.spans, self._infix, share, part.watch, part.taken, timestamp, marked_max
         )
@@ -183,30 +188,55 @@ class Subscription:
         assert gap is not None, "there is one"
         await self._access.ask_over(gap.spans, Close(gap.until, wait=True))
         found: dict[Timestamp, list[bytes]] = defaultdict(Pile)
-        count, until = 0, gap.until
+        count, until, large, most = 0, gap.until, Timestamp(0), self._hints_max or HINTS_MAX
         async for page in self._versions(gap):
             for key, timestamp in page.found:
-                if timestamp <= until and (self.owns is None or self.owns(key)):
+                if large != timestamp <= until and (self.owns is None or self.owns(key)):
                     found[timestamp].append(key)
                     count += 1
-            if count > 2 * HINTS_MAX and len(found) > 1:  # a transaction is never cut
-                count, until = _keep_first(found, count)
+            if count > 2 * most and len(found) > 1:  # a transaction is never cut
+                count, until = _keep_first(found, count, most)
+            if count > 2 * most and self._hints_max:
+                until = large = found.popitem()[0]
+                count = 0
             await yield_now(queued=True)
+        if large and large <= until:
+            found[large].append(LARGE)
         self._deliver(await run_preemptible(_hints_of, found))
         if self.gap is gap:  # a pull may have widened it
             self.gap = None if until == gap.until else Gap(gap.spans, until, gap.until, overflowed=True)
 
+    async def take_over(self, other: Subscription, added: list[Bounds]) -> None:
+        """After the first pull: another has delivered what lies in the gap, but for some spans and for its own gap."""
+        if self.gap is not None:
+            await other.pull(self.gap.until)
+            self.gap = Gap(_joined(added), self.gap.since, self.gap.until, overflowed=False) if added else None
+        if self.gap is not None:
+            await self.scan()
+        if other.gap is not None:
+            one, two = other.gap, self.gap or other.gap
+            spans = _joined(one.spans + two.spans)
+            self.gap = Gap(spans, min(one.since, two.since), max(one.until, two.until), overflowed=True)
+
+    async def hints_at(self, timestamp: Timestamp, spans: list[Bounds]) -> AsyncIterator[list[Hint]]:
+        """The keys in some spans that a commit has written, by a scan."""
+        await self._access.ask_over(spans, Close(timestamp, wait=True))
+        async for page in self._versions(Gap(spans, Timestamp(timestamp - 1), timestamp, overflowed=True)):
+            yield [(timestamp, key) for key, _ in page.found]
+
     async def _versions(self, gap: Gap) -> AsyncIterator[Versions]:
-        for first, end in gap.spans:
-            start = first
-            while start < end:
-                shard, _, high = self._access.router.part(start, end)
-                try:
-                    page: Versions = await shard.ask(VersionsIn(start, high, gap.since, gap.until))
-                except MovedError:
-                    continue
-                yield page
-                start = page.resume or high
+        """The pages of all spans, in no order. A hashed table has hundreds of spans, so many are asked for together."""
+        waiting = deque(gap.spans)
+        while waiting:
+            spans = [waiting.popleft() for _ in range(min(len(waiting), SPANS_AT_ONCE))]
+            parts = [self._access.router.part(start, end) for start, end in spans]
+            calls = [(shard, VersionsIn(low, high, gap.since, gap.until)) for shard, low, high in parts]
+            for (start, end), (_, _, high), page in zip(spans, parts, await ask_all(calls), strict=True):
+                rest = start if page is None else page.resume or high
+                if rest < end:
+                    waiting.append((rest, end))
+                if page is not None:
+                    yield page
 
 
 def _is_quiet(shard: Shard, part: _Part, timestamp: Timestamp) -> bool:
@@ -228,11 +258,11 @@ def _joined(spans: Sequence[Bounds]) -> list[Bounds]:
     return found
 
 
-def _keep_first(found: dict[Timestamp, list[bytes]], count: int) -> tuple[int, Timestamp]:
+def _keep_first(found: dict[Timestamp, list[bytes]], count: int, most: int) -> tuple[int, Timestamp]:
     """Drop the last of several transactions with `count` keys: how many keys are left, and up to when they are all."""
     for timestamp in sorted(found)[:0:-1]:
         count -= len(found.pop(timestamp))
-        if count <= HINTS_MAX:
+        if count <= most:
             break
     return count, Timestamp(timestamp - 1)
 

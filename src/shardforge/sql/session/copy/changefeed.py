@@ -13,7 +13,7 @@ The COPY holds ACCESS SHARE on its table, as any does: writers go on, changes of
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncIterator
 from contextlib import aclosing
 from json.encoder import encode_basestring as quote
 from typing import Any, NamedTuple
@@ -32,8 +32,7 @@ from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types import oids
-from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.feed import COALESCE_SECONDS, Feed, changes
+from shardforge.txn.feed import COALESCE_SECONDS, Feed, changes, rows_at
 
 Node = dict[str, Any]
 OPTION = "changefeed"
@@ -160,9 +159,9 @@ async def _rows(instance: Instance, settings: Settings, table: Table, options: O
     try:
         yield []  # the feed is open before its client hears so
         if options.initial_scan:
-            async with aclosing(_initial(coordinator, table, feed.position)) as chunks:
+            async with aclosing(rows_at(coordinator, space, feed.position)) as chunks:
                 async for chunk in chunks:
-                    yield [(feed.position, "initial", None, write(row)) for row in chunk]
+                    yield [(feed.position, "initial", None, write(row)) for _, row in chunk]
             yield [(feed.position, "resolved", None, None)]
         while options.until is None or feed.position < options.until:
             end = clock.monotonic_ns() + options.resolved * 1e9
@@ -180,19 +179,6 @@ async def _rows(instance: Instance, settings: Settings, table: Table, options: O
             yield [(feed.position, "resolved", None, None)]
     finally:
         feed.close()
-
-
-async def _initial(coordinator: Coordinator, table: Table, at: Timestamp) -> AsyncGenerator[list[bytes], None]:
-    """The rows that are there at a timestamp, which the feed pins."""
-    transaction = coordinator.begin_past(at)
-    space = IndexSpace(table, table.indexes[0])
-    owns = space.owner()
-    try:
-        for start, end in space.whole():
-            async for chunk in transaction.scan(start, end):
-                yield [value for key, value in chunk if owns is None or owns(key)]
-    finally:
-        await transaction.rollback()
 
 
 def _event(before: bytes | None, after: bytes | None) -> str:
