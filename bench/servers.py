@@ -212,8 +212,8 @@ def _as_postgres() -> dict[str, Any]:
     return {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
 
 
-def _postgres_program(name: str) -> Path:
-    programs = postgres_folder()
+def _postgres_program(name: str, programs: Path | None = None) -> Path:
+    programs = programs or postgres_folder()
     assert programs is not None, "checked by the caller"
     return programs / name
 
@@ -225,11 +225,11 @@ def _postgres_folder_made() -> Path:
     return folder
 
 
-def _launch_postgres(name: str, folder: Path) -> Running:
+def _launch_postgres(name: str, folder: Path, programs: Path | None = None) -> Running:
     """The server over `folder`/data."""
     port = free_port()
     command = [
-        _postgres_program("postgres"),
+        _postgres_program("postgres", programs),
         "-D",
         folder / "data",
         "-p",
@@ -246,11 +246,11 @@ def _launch_postgres(name: str, folder: Path) -> Running:
     return Running(name, port, process, folder)
 
 
-def start_postgres() -> Running:
-    """One PostgreSQL with its defaults (fsync on) and a database and role called shardforge."""
+def start_postgres(*settings: str, programs: Path | None = None) -> Running:
+    """One PostgreSQL with its defaults (fsync on), but for `name=value`, and a database and role called shardforge."""
     folder = _postgres_folder_made()
     initdb = [
-        _postgres_program("initdb"),
+        _postgres_program("initdb", programs),
         "-D",
         folder / "data",
         "-U",
@@ -261,7 +261,9 @@ def start_postgres() -> Running:
         "--encoding=UTF8",
     ]
     subprocess.run(initdb, check=True, stdout=subprocess.DEVNULL, cwd=folder, **_as_postgres())
-    running = _launch_postgres("PostgreSQL", folder)
+    with (folder / "data" / "postgresql.conf").open("a", encoding="utf-8") as configuration:
+        configuration.writelines(f"{setting}\n" for setting in settings)
+    running = _launch_postgres("PostgreSQL", folder, programs)
     with psycopg.connect(_template(running), autocommit=True) as connection:
         connection.execute("CREATE DATABASE shardforge")
     _wait_ready(running)

@@ -106,3 +106,38 @@ class Network(Protocol):
     def serve(self, method: str, handler: CallHandler) -> None:
         """Let `handler` answer the calls of one method."""
         ...
+
+
+class Upstream(Protocol):
+    """A replication connection to the source of a subscription. Its errors are NetworkErrors, whatever their codes."""
+
+    version: int
+    """The server's, as in server_version_num."""
+
+    async def rows(self, command: str) -> list[list[str | None]]:
+        """The rows of a simple query as texts. A COPY or START_REPLICATION has none, and goes on with `receive`."""
+        ...
+
+    async def receive(self, seconds: float) -> list[bytes] | None:
+        """The next messages of a copy or a stream; none after so many seconds, and None at its end."""
+        ...
+
+    def send(self, message: bytes, /) -> None:
+        """Send a message in a stream; outside one it is dropped."""
+        ...
+
+    def close(self) -> None:
+        """End the connection."""
+        ...
+
+
+class Upstreams(Protocol):
+    """The way to other servers of PostgreSQL's protocol."""
+
+    def shown(self, connection: str) -> str:
+        """A connection string without its secrets. Raises: 42601."""
+        ...
+
+    async def connect(self, connection: str, application: str) -> Upstream:
+        """A connection with replication=database. Raises NetworkError."""
+        ...

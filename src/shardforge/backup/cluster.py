@@ -15,6 +15,7 @@ from shardforge.backup.plan import Selection
 from shardforge.ids import Timestamp
 from shardforge.shard.oracle.horizon import Hold
 from shardforge.txn.history import Wanted
+from shardforge.txn.holds import OF_SLOT
 
 HOLD_SECONDS = 900.0
 """How long old versions are kept for a backup that is not heard of."""
@@ -42,7 +43,7 @@ class PlaceState(NamedTuple):
 def backups_in(holds: Mapping[str, Hold]) -> list[PlaceState]:
     """The places that the cluster keeps something for."""
     found = []
-    for place in sorted({re.split("[+=]", name)[0] for name in holds}):
+    for place in sorted({re.split("[+=]", name)[0] for name in holds if not name.startswith(OF_SLOT)}):
         last, full = holds.get(place), holds.get(full_hold(place))
         times = [0 if hold is None else hold.timestamp for hold in (last, full)]
         running = sum(name.startswith(f"{place}+") for name in holds)

@@ -212,6 +212,13 @@ class ReplicationConfig:
         "an integer from 1 to 86400000",
         "How old the data of a bounded read may be.",
     )
+    slot_keep_sec: int = key(
+        86_400,
+        values.integer(1, 31_536_000),
+        "an integer from 1 to 31536000",
+        "A replication slot that falls so far behind is given up. A warning comes at half of it.",
+        SYSTEM,
+    )
     async_replication: bool = key(
         False,
         values.flag,

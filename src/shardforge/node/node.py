@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from shardforge import __version__
 from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
+from shardforge.adapters.upstreams import LibpqUpstreams
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
@@ -297,6 +298,7 @@ class Node:
             self.sessions,
             self.clock,
             self._blocking,
+            LibpqUpstreams(),
             self.telemetry,
             self._random,
             Settings(Balance(config.sharding.rebalance_threshold), rest_seconds=config.sharding.rest_sec),

@@ -17,7 +17,7 @@ from shardforge.config.live import LiveConfig
 from shardforge.config.loading import first_password
 from shardforge.ids import NodeId
 from shardforge.node.unreadable import tell_unreadable
-from shardforge.ports import Blocking, Clock
+from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.server.authentication import SUPERUSER
 from shardforge.shard.services import ShardServices
@@ -36,6 +36,7 @@ from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.sql.session.instance import Instance, PlanCache
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.subscriptions.workers import run_subscriptions
 from shardforge.sql.session.temporary import look_after_orphans
 from shardforge.sql.statistics.renewal import Renewer
 from shardforge.sql.vectors.indexes import VectorIndexes
@@ -78,6 +79,7 @@ class ServingTerm:
         live: LiveConfig,
         clock: Clock,
         blocking: Blocking,
+        upstreams: Upstreams,
         telemetry: Telemetry,
         randomness: random.Random,
         set_log_level: Callable[[str], None],
@@ -110,9 +112,11 @@ class ServingTerm:
             process_ids=ProcessIds(host.node, store.membership.start),
             spill=spill,
             workers=workers,
+            upstreams=upstreams,
         )
         share(instance, store)
         look_after_orphans(instance, store, Session)
+        store.while_controller(partial(run_subscriptions, instance))
         saved = None if directory is None else directory / "vectors"
         instance.vectors = VectorIndexes(catalog, blocking, clock, config.vectors, saved, host.lacks_space)
         instance.renewer = renewer = Renewer(store, catalog, clock, enabled=config.sql.auto_analyze)

@@ -29,7 +29,7 @@ from shardforge.node.leadership import hand_over
 from shardforge.node.serving_term import ServingTerm
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.stale_reads import StaleReads
-from shardforge.ports import Blocking, Clock
+from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.shard.services import ShardServices
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry import Telemetry
@@ -73,6 +73,7 @@ class TermRunner:
         sessions: Sessions,
         clock: Clock,
         blocking: Blocking,
+        upstreams: Upstreams,
         telemetry: Telemetry,
         randomness: random.Random,
         settings: Settings,
@@ -102,6 +103,7 @@ class TermRunner:
             live,
             clock,
             blocking,
+            upstreams,
             telemetry,
             randomness,
             logs.set_level,

@@ -32,6 +32,7 @@ from shardforge.shard.services import ShardServices
 from shardforge.sim.driver import Driver
 from shardforge.sim.network import SimNetwork
 from shardforge.sim.sessions import SimSessions
+from shardforge.sim.upstreams import SimUpstreams
 from shardforge.sim.world import SimBlocking, SimClock, World
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
@@ -147,6 +148,7 @@ class SimNode:
         self._starts = 0
         self._locks_lost_before = 0
         self._dying: set[asyncio.Task[None]] = set()
+        world.listeners.append(lambda: self.sessions.accept() if self.running else None)
         self.sessions = self._new_sessions()
 
     async def _keep_key(self, key: ClusterKey) -> None:
@@ -264,6 +266,7 @@ class SimNode:
             self.sessions,
             self.clock,
             blocking,
+            SimUpstreams(world),
             self.sessions.connected.telemetry,
             random.Random(world.random.getrandbits(64)),
             self._settings,

@@ -16,7 +16,7 @@ from shardforge.server.pgwire.connection import Connection
 from shardforge.sql.session.outcome import Row
 from shardforge.sql.types import oids
 
-_START: Final = b"\0\3\0\0user\0shardforge\0\0"
+_START: Final = b"\0\3\0\0user\0shardforge\0"
 _READERS: Final[dict[int, Callable[[str], Any]]] = {
     oids.INT4: int,
     oids.INT8: int,
@@ -43,10 +43,11 @@ class Driver(asyncio.Transport):
         """Whether everything is answered, and no transaction is open."""
         connection.connection_made(self)
 
-    async def log_in(self) -> None:
+    async def log_in(self, **parameters: str) -> None:
         """Raises DatabaseError."""
+        start = _START + "".join(f"{name}\0{value}\0" for name, value in parameters.items()).encode() + b"\0"
         try:
-            await self._answer((len(_START) + 4).to_bytes(4, "big") + _START)
+            await self._answer((len(start) + 4).to_bytes(4, "big") + start)
         except NetworkError as error:
             raise DatabaseError(error.message, "57P03") from error
 
@@ -70,7 +71,7 @@ class Driver(asyncio.Transport):
 
     async def _answer(self, asked: bytes) -> tuple[list[Row], str]:
         self.idle = False
-        if not self._closing:
+        if asked and not self._closing:
             self._connection.data_received(asked)
         readers: list[Callable[[str], Any]] = []
         rows: list[Row] = []
@@ -84,11 +85,19 @@ class Driver(asyncio.Transport):
             elif kind == b"C":
                 tag = body[:-1].decode()
             elif kind == b"E":
-                failure = _error(body)
+                failure = self.error_of(body)
+            elif kind in (b"H", b"W"):  # a copy or a stream begins
+                return [], kind.decode()
         self.idle = found[1] == b"I"
         if failure is not None:
             raise failure
         return rows, tag
+
+    @staticmethod
+    def error_of(body: bytes) -> DatabaseError:
+        """The error of an ErrorResponse."""
+        fields = {part[:1]: part[1:].decode() for part in body.split(b"\0")}
+        return QueryError(fields[b"M"], fields[b"C"])
 
     async def _next(self) -> tuple[bytes, bytes]:
         try:
@@ -133,8 +142,3 @@ def _row(body: bytes, readers: Sequence[Callable[[str], Any]]) -> Row:
         at += 4 + max(length, 0)
         values.append(None if length < 0 else read(body[at - length : at].decode()))
     return tuple(values)
-
-
-def _error(body: bytes) -> DatabaseError:
-    fields = {part[:1]: part[1:].decode() for part in body.split(b"\0")}
-    return QueryError(fields[b"M"], fields[b"C"])

@@ -13,7 +13,7 @@ import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from shardforge.ids import NodeId
 from shardforge.storage.files import sync_data
@@ -55,6 +55,8 @@ class World:
         """(from, to): what is lost on its way."""
         self.avoided: set[NodeId] = set()
         """Nodes at which clients begin nothing."""
+        self.listeners: list[Callable[[], Any]] = []
+        """For each node: a new connection to it, or None while it does not run."""
         self.slow: set[NodeId] = set()
         """Nodes whose disks are slow."""
         self.broken: dict[NodeId, int] = {}

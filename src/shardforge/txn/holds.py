@@ -1,4 +1,4 @@
-"""Backups keep versions from the garbage collector by holds.
+"""Backups and replication slots keep versions from the garbage collector by holds.
 
 Each hold is a row of the meta shard, where the controller reads it for the horizon of garbage collection. Any process
 may change the rows, so none keeps a copy of them.
@@ -33,6 +33,8 @@ from shardforge.txn.internal import transact
 
 LOOK_SECONDS: Final = 5.0
 """How often the controller looks for holds that have expired or ended."""
+OF_SLOT: Final = "slot "
+"""The names of the holds of replication slots begin so. They end with their slots, and not at a time."""
 _HOLDS_END: Final = prefix_end(HOLDS_START)
 _CHANGE_LOCK: Final = meta_key("changing holds")
 """Each change locks this key, so that no hold ends while another one takes over what it has kept."""
@@ -105,19 +107,15 @@ class Holds:
 
     async def _change(self, name: str, decide: Callable[[Rows, Timestamp], Hold | None]) -> None:
         """Store the hold that `decide` makes of the present holds and time; None removes it."""
-        key = meta_key("hold", name)
 
         async def write(transaction: Transaction) -> Rows:
-            await transaction.lock([_CHANGE_LOCK, key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+            await lock_holds(transaction)
             transaction.begin_statement()
             rows = await _read(transaction)
             hold = decide(rows, await transaction.read_timestamp())
-            if hold is not None:
-                rows[name] = hold
-                transaction.put(key, msgspec.msgpack.encode(hold))
-            elif rows.pop(name, None) is not None:
-                transaction.delete(key)
-            return rows
+            if rows.pop(name, None) != hold:
+                await write_hold(transaction, name, hold)
+            return rows if hold is None else rows | {name: hold}
 
         self._notice(await transact(self._coordinator, write))
 
@@ -126,6 +124,21 @@ class Holds:
             self._answered = INFINITY
             for listener in self.ended:
                 listener()
+
+
+async def lock_holds(transaction: Transaction) -> None:
+    """Let no other transaction change a hold."""
+    await transaction.lock([_CHANGE_LOCK], LockStrength.UPDATE, WaitPolicy.BLOCK)
+
+
+async def write_hold(transaction: Transaction, name: str, hold: Hold | None) -> None:
+    """Store a hold, after `lock_holds`; None removes it."""
+    key = meta_key("hold", name)
+    await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+    if hold is None:
+        transaction.delete(key)
+    else:
+        transaction.put(key, msgspec.msgpack.encode(hold))
 
 
 def keeps(rows: Rows, timestamp: Timestamp, *, versions: bool) -> bool:

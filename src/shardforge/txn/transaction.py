@@ -187,6 +187,13 @@ class Transaction:
             self.snapshot, self.has_read = drawn, True
         return self.snapshot
 
+    async def read_at(self, timestamp: Timestamp) -> None:
+        """Take another's snapshot, before the first read. Raises: 72000 if its versions may be gone."""
+        coordinator = self._coordinator
+        await coordinator.past(timestamp, await coordinator.oracle.next())
+        coordinator.snapshots.pin(timestamp)
+        self.snapshot, self.has_read = timestamp, True
+
     async def get(self, key: bytes) -> bytes | None:
         """The value of `key`: own write, or as of the snapshot."""
         if self.writes.values or self.streamed is not None:

@@ -141,7 +141,7 @@ def function_call_response(value: bytes | None) -> list[bytes]:
 
 
 def copy_response(kind: bytes, columns: int, *, binary: bool) -> bytes:
-    """CopyInResponse (`G`) or CopyOutResponse (`H`)."""
+    """CopyInResponse (`G`), CopyOutResponse (`H`) or CopyBothResponse (`W`)."""
     form = 1 if binary else 0
     return message(kind, struct.pack(f"!bh{columns}h", form, columns, *([form] * columns)))
 

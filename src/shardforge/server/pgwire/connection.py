@@ -354,8 +354,8 @@ class Connection(asyncio.Protocol):
         self.cancel_reason = self.terminated = reason
         self._flow.cancel()
 
-    def drop_listener(self, error: QueryError) -> None:
-        """End the session of a client that does not read its notifications, but not amid the commit that sent them."""
+    def drop(self, error: QueryError) -> None:
+        """End the session of a client that may not be reading, but not amid the commit that has notified it."""
         self.loop.call_soon(self.terminate, error)
         if self.transport is not None:
             self.loop.call_later(LAST_WORD_SECONDS, self.transport.abort)

@@ -26,11 +26,13 @@ from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.reported import report_all, report_changes
 from shardforge.server.pgwire.rows import Shapes
 from shardforge.server.pgwire.statement_timer import StatementTimer
+from shardforge.server.pgwire.streaming import stream
 from shardforge.server.sessions import shutdown_error
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.replication import commands as replication
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.types.encodings import UTF8
 from shardforge.txn.newest import Fetch
@@ -61,12 +63,13 @@ class Conversation:
         self._connection = connection
         self._log = connection.sessions.log
         self.session = greeting.session
+        self._replicates = greeting.replication
         self.output = Output(Shapes(self.session.settings), connection.sessions.telemetry, self.session.notices)
         assert connection.transport is not None, "connected"
         self.output.attach(connection.transport)
         self._parameters = ParameterDecoder(self.session.settings)
         self._extended = Extended(self.session, self.output, self._parameters)
-        self._delivery = Delivery(self.session, self.output, self._log, connection.drop_listener)
+        self._delivery = Delivery(self.session, self.output, self._log, connection.drop)
         self._skipping = False
         self.running = False
         self.pauses = False
@@ -388,10 +391,21 @@ class Conversation:
         session.prepared.pop("", None)
         self._extended.empty.discard("")
         session.begin_statement(text)
+        if self._replicates and replication.is_command(text):
+            await self._replication_command(text)
+            return
         known = self._known(text)
         if known is None or not self._run_now(known):
             await yielding.preemptible(self._script(text))
         await self.session.finish_implicit()
+
+    async def _replication_command(self, text: str) -> None:
+        found = await yielding.preemptible(replication.run(self.session, text))
+        if isinstance(found, Outcome):
+            self._answer_with(found)
+        else:
+            self._timer.stop()  # a stream is no statement
+            await stream(self._connection, self.output, found)
 
     def _known(self, text: str) -> Prepared | None:
         """The statement from the plan cache; None also when its literals take long to read."""

@@ -18,3 +18,5 @@ class Greeting:
 
     attempt: Attempt
     session: Session
+    replication: bool = False
+    """Whether the client may send the commands of logical replication."""

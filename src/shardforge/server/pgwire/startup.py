@@ -14,7 +14,9 @@ from shardforge.server.follower import follower_of
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.greeting import Greeting
 from shardforge.server.pgwire.scram import ScramExchange
+from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import unknown_verifier, usable_verifier
+from shardforge.sql.session.replication.commands import physical
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
@@ -65,6 +67,7 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
         verifier = usable_verifier(role, instance.clock.wall_us())
         exchange = ScramExchange(user, verifier, unknown_verifier(user, key), connection.tls_binding)
         await _authenticate(connection, attempt, exchange)
+    replication = _replicates(parameters.get("replication", "off"), role)
     long_secret = code >= frontend.PROTOCOL_3_2
     secret = secrets.token_bytes(LONG_SECRET_BYTES if long_secret else SECRET_BYTES)
     session = sessions.begin(instance, role, attempt, given, secret)
@@ -73,7 +76,18 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     sessions.telemetry.connections_total += 1
     if sessions.config.monitoring.log_connections:
         log_login(attempt)
-    return Greeting(attempt, session)
+    return Greeting(attempt, session, replication)
+
+
+def _replicates(wanted: str, role: Role | None) -> bool:
+    """Whether this is a replication connection. Raises: 42501, 0A000."""
+    if wanted.lower() in ("off", "false", "no", "0"):
+        return False
+    if wanted != "database":
+        raise physical()
+    if role is not None and not (role.superuser or role.replication):
+        raise NetworkError("must be superuser or replication role to start walsender", "42501")
+    return True
 
 
 def _negotiate(connection: Connection, code: int, parameters: dict[str, str]) -> None:

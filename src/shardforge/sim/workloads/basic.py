@@ -27,6 +27,7 @@ from shardforge.sim.workloads.holders import Holders
 from shardforge.sim.workloads.ledger import Ledger
 from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.queue import Queue
+from shardforge.sim.workloads.replicated import SlotReader, Subscriber
 from shardforge.sim.workloads.seats import Seats
 from shardforge.sim.workloads.tickets import Tickets
 from shardforge.sim.workloads.triggers import Triggers
@@ -452,7 +453,9 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "twins": Twins,
     "triggers": Triggers,
     "deadlocks": Deadlocks,
+    "slot": SlotReader,
+    "subscriber": Subscriber,
 }
 """The workloads by the names that --workload takes."""
-UNWIRED = ("fed-bank", "backup", "followed", "loads")
+UNWIRED = ("fed-bank", "backup", "followed", "loads", "slot", "subscriber")
 """The workloads whose clients do more than execute statements, and so need the session itself."""

@@ -35,6 +35,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import as_it_was
 from shardforge.sql.catalog.snapshot import Descriptor
 
@@ -55,6 +56,8 @@ _TAGS: Final[dict[type, bytes]] = {
     SearchDictionary: b"y",
     Collation: b"l",
     ExtendedStatistics: b"k",
+    Publication: b"p",
+    Subscription: b"u",
 }
 _encoder = msgspec.msgpack.Encoder()
 _DECODERS: Final[dict[bytes, msgspec.msgpack.Decoder[Any]]] = {

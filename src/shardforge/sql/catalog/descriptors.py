@@ -190,8 +190,9 @@ class Table(msgspec.Struct, frozen=True):
     on_commit: str = ""
     """The ON COMMIT action of a temporary table: 'drop', 'delete' (its rows), or '' for neither."""
     unlogged: bool = False
+    """Its rows are as durable as any, but no publication has them."""
     replica_identity: str = "d"
-    """pg_class.relreplident. It and `unlogged` are only noted, for dumps."""
+    """pg_class.relreplident."""
     triggers: tuple[Trigger, ...] = ()
     acl: AccessList = None
     column_acls: dict[int, tuple[Grant, ...]] = {}
@@ -209,6 +210,10 @@ class Table(msgspec.Struct, frozen=True):
     rules: tuple[Rule, ...] = ()
     of_type: int = 0
     """The composite type that gives a typed table its columns."""
+    truncated_epoch: int = 0
+    """The epoch that the last TRUNCATE has made."""
+    written_epoch: int = 0
+    """The last epoch whose transaction has also changed rows while the table was published."""
 
     @property
     def is_view(self) -> bool:

@@ -1,5 +1,7 @@
 """Objects with a schema, a name and little else: those of text search, collations, and extended statistics.
 
+Publications and subscriptions are kept with them, under the schema 0.
+
 PostgreSQL's own have such descriptors too, but they are not stored (`object_names`).
 """
 
@@ -9,6 +11,8 @@ from collections.abc import Iterable, Iterator
 from typing import TypeAlias, TypeVar
 
 import msgspec
+
+from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 
 
 class SearchMapping(msgspec.Struct, frozen=True):
@@ -85,7 +89,8 @@ class ExtendedStatistics(msgspec.Struct, frozen=True):
     comment: str | None = None
 
 
-NamedObject: TypeAlias = SearchConfiguration | SearchDictionary | Collation | ExtendedStatistics
+OfDatabase: TypeAlias = Publication | Subscription
+NamedObject: TypeAlias = SearchConfiguration | SearchDictionary | Collation | ExtendedStatistics | OfDatabase
 Kind = TypeVar("Kind", bound=NamedObject)
 
 

@@ -46,6 +46,7 @@ from shardforge.sql.catalog.named_objects import (
     SearchMapping,
 )
 from shardforge.sql.catalog.partitioning import Partitioning
+from shardforge.sql.catalog.replication.descriptors import Publication, PublishedSchema, PublishedTable, Subscription
 from shardforge.sql.catalog.routine_parts import Aggregate, Operator, Uses
 from shardforge.sql.catalog.routines import STORED_ROUTINE
 from shardforge.sql.catalog.rules import Rule
@@ -64,7 +65,7 @@ _NAMED: Final = re.compile(
 """Oids in stored text: constants of the reg types, enums, and domains with the types below them."""
 
 D = TypeVar("D", bound=Descriptor)
-N = TypeVar("N", SearchConfiguration, SearchDictionary, Collation, ExtendedStatistics)
+N = TypeVar("N", SearchConfiguration, SearchDictionary, Collation, ExtendedStatistics, Publication)
 
 
 class Numbers:
@@ -380,6 +381,18 @@ class Numbers:
         texts = tuple(map(self.text, found.expressions))
         return replace(self._named(found), table=self.of(found.table), expressions=texts)
 
+    def _publication(self, found: Publication) -> Publication:
+        tables, schemas = tuple(map(self._published, found.tables)), tuple(map(self._published_schema, found.schemas))
+        return replace(self._named(found), tables=tables, schemas=schemas)
+
+    def _published(self, entry: PublishedTable) -> PublishedTable:
+        return replace(
+            entry, oid=self.of(entry.oid), table=self.of(entry.table), condition=self._maybe(entry.condition)
+        )
+
+    def _published_schema(self, entry: PublishedSchema) -> PublishedSchema:
+        return replace(entry, oid=self.of(entry.oid), schema=self.of(entry.schema))
+
     def _schema(self, schema: Schema) -> Schema:
         return replace(
             schema,
@@ -425,6 +438,7 @@ _CHANGES: Final[Mapping[type, Callable[[Numbers, Any], Any]]] = {
     SearchDictionary: Numbers._named,
     Collation: Numbers._named,
     ExtendedStatistics: Numbers._statistics,
+    Publication: Numbers._publication,
     Schema: Numbers._schema,
     Database: Numbers._database,
     Role: Numbers._role,
@@ -432,7 +446,11 @@ _CHANGES: Final[Mapping[type, Callable[[Numbers, Any], Any]]] = {
 
 
 def lasting(objects: Sequence[D]) -> list[D]:
-    """The objects of a database without its temporary schemas and what is in them."""
+    """The objects of a database that a copy of it has: no temporary ones, and no subscription.
+
+    Two subscribers of one slot would each miss what the other has confirmed.
+    """
+    objects = [found for found in objects if not isinstance(found, Subscription)]
     temporary = {found.id for found in objects if isinstance(found, Schema) and found.temporary_session}
     return [found for found in objects if temporary.isdisjoint((found.id, getattr(found, "schema_id", 0)))]
 
@@ -452,6 +470,9 @@ def oids_of(found: Descriptor) -> Iterable[int]:
     if isinstance(found, Routine):
         yield from (operator.oid for operator in found.operators)
         yield from (cast.oid for cast in found.casts)
+    if isinstance(found, Publication):
+        yield from (entry.oid for entry in found.tables)
+        yield from (entry.oid for entry in found.schemas)
     if isinstance(found, Enum):
         yield from (label.id for label in found.labels)
     if isinstance(found, Domain):

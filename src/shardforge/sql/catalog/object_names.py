@@ -35,6 +35,7 @@ from shardforge.sql.catalog.named_objects import (
     SearchMapping,
 )
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
+from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot
 from shardforge.sql.types.textsearch_names import (
     CONFIGURATIONS,
@@ -49,6 +50,8 @@ WORDS: Final[dict[type, str]] = {
     SearchDictionary: "text search dictionary",
     Collation: "collation",
     ExtendedStatistics: "statistics object",
+    Publication: "publication",
+    Subscription: "subscription",
 }
 """The word for each kind of object in messages."""
 _CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::(regconfig|regdictionary|regcollation)\b")
@@ -102,6 +105,8 @@ def find_object(
     catalog: CatalogSnapshot, kind: type[Kind], schema: str | None, name: str, search_path: Sequence[str]
 ) -> Kind | None:
     """The object that a name means. Raises: 3F000 for a schema that is not there."""
+    if kind in (Publication, Subscription):
+        return catalog.objects.named(kind, 0, name)
     if schema is not None:
         places = [catalog.schema_for_lookup(schema, search_path)]
     else:

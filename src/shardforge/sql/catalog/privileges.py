@@ -34,6 +34,7 @@ from shardforge.sql.catalog.named_objects import (
     SearchConfiguration,
     SearchDictionary,
 )
+from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import READ_ALL_DATA, WRITE_ALL_DATA, memberships
 from shardforge.sql.functions.system.privileges import DEFAULTS
 from shardforge.sql.types.values import Array
@@ -71,6 +72,8 @@ _KINDS: Final[dict[type, tuple[str, str]]] = {
     SearchDictionary: ("", "text search dictionary"),
     Collation: ("", "collation"),
     ExtendedStatistics: ("", "statistics object"),
+    Publication: ("", "publication"),
+    Subscription: ("", "subscription"),
 }
 
 

@@ -45,6 +45,7 @@ from shardforge.sql.catalog.named_objects import (
 from shardforge.sql.catalog.parts import Parts
 from shardforge.sql.catalog.referrers import Referrers
 from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import PREDEFINED
 from shardforge.sql.catalog.routines import RoutineIndex
 from shardforge.sql.catalog.statistics import DatabaseStatistics, TableStatistics
@@ -116,6 +117,8 @@ KIND_OF: Final[dict[type, str]] = {
     SearchDictionary: "text search dictionary",
     Collation: "collation",
     ExtendedStatistics: "statistics object",
+    Publication: "publication",
+    Subscription: "subscription",
 }
 
 

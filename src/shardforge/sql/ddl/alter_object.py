@@ -20,7 +20,7 @@ from shardforge.sql.ddl.extensions import move_extension
 from shardforge.sql.ddl.indexes.create_index import rename_index
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
-from shardforge.sql.ddl.named_objects import move_object, own_object, rename_object
+from shardforge.sql.ddl.named_objects import move_object, name_parts, own_object, rename_object
 from shardforge.sql.ddl.names import (
     WORDS,
     checked_name,
@@ -38,6 +38,7 @@ from shardforge.sql.ddl.names import (
 from shardforge.sql.ddl.privileges.large_objects import own_large_object
 from shardforge.sql.ddl.privileges.policies import rename_policy
 from shardforge.sql.ddl.privileges.roles import rename_role
+from shardforge.sql.ddl.replication.following import retext_row_filters
 from shardforge.sql.ddl.routines.functions import move_routine, own_routine, rename_routine
 from shardforge.sql.ddl.routines.operators import own_operator
 from shardforge.sql.ddl.routines.triggers import rename_trigger
@@ -91,6 +92,8 @@ _TAG = {
     "OBJECT_STATISTIC_EXT": "ALTER STATISTICS",
     "OBJECT_TSCONFIGURATION": "ALTER TEXT SEARCH CONFIGURATION",
     "OBJECT_TSDICTIONARY": "ALTER TEXT SEARCH DICTIONARY",
+    "OBJECT_PUBLICATION": "ALTER PUBLICATION",
+    "OBJECT_SUBSCRIPTION": "ALTER SUBSCRIPTION",
     "OBJECT_OPERATOR": "ALTER OPERATOR",
 }
 _TYPES: Final[dict[str, type[Domain] | None]] = {"OBJECT_TYPE": None, "OBJECT_DOMAIN": Domain}
@@ -145,7 +148,7 @@ async def rename(ddl: Ddl, node: Node) -> str:
     elif kind in _ROUTINES:
         await rename_routine(ddl, node["object"]["ObjectWithArgs"], kind, name)
     elif kind in NAMED:
-        await rename_object(ddl, strings(node["object"]["List"]["items"]), NAMED[kind], name)
+        await rename_object(ddl, name_parts(node["object"]), NAMED[kind], name)
     elif kind in _KIND:
         found = find_altered(ddl, node, kind)
         if isinstance(found, IndexRelation):
@@ -209,6 +212,7 @@ async def _rename_column_of(ddl: Ddl, found: Table | View, old: str, name: str) 
         await ddl.put(changed)
     if isinstance(changed, Table):
         await retext_statistics(ddl, relation, changed)
+        await retext_row_filters(ddl, relation, changed)
     await views.renew(ddl)
     for partition in partitions_of(ddl.catalog, changed) if isinstance(changed, Table) else ():
         await _rename_column_of(ddl, partition, old, name)
@@ -269,7 +273,7 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
         await move_routine(ddl, node["object"]["ObjectWithArgs"], kind, node["newschema"])
         return _TAG[kind]
     if kind in NAMED:
-        await move_object(ddl, strings(node["object"]["List"]["items"]), NAMED[kind], node["newschema"])
+        await move_object(ddl, name_parts(node["object"]), NAMED[kind], node["newschema"])
         return _TAG[kind]
     if kind not in _KIND:
         raise unsupported(f"ALTER {sql_words(kind)} SET SCHEMA")
@@ -326,7 +330,7 @@ async def alter_owner(ddl: Ddl, node: Node) -> str:
     elif kind == "OBJECT_LARGEOBJECT":
         await own_large_object(ddl, node["object"], owner.id)
     elif kind in NAMED:
-        await own_object(ddl, strings(node["object"]["List"]["items"]), NAMED[kind], owner.id)
+        await own_object(ddl, name_parts(node["object"]), NAMED[kind], owner.id)
     elif kind == "OBJECT_OPERATOR":
         await own_operator(ddl, node["object"]["ObjectWithArgs"], owner.id)
     else:

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions import comment_on_extension
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
-from shardforge.sql.ddl.named_objects import comment_on_object
+from shardforge.sql.ddl.named_objects import comment_on_object, name_parts
 from shardforge.sql.ddl.names import (
     KINDS,
     WORDS,
@@ -86,7 +86,7 @@ async def comment(ddl: Ddl, node: Node) -> str:
     elif kind == "OBJECT_LARGEOBJECT":
         await comment_on_large_object(ddl, target, text)
     elif kind in NAMED:
-        await comment_on_object(ddl, strings(target["List"]["items"]), NAMED[kind], text)
+        await comment_on_object(ddl, name_parts(target), NAMED[kind], text)
     else:
         raise unsupported(f"COMMENT ON {sql_words(kind)}")
     return "COMMENT"

@@ -14,6 +14,7 @@ from shardforge.sql.catalog.descriptors import DEFAULT_CTYPE, POSTGRES_DATABASE,
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.database_copies import copy_database
 from shardforge.sql.ddl.names import checked_name, database_named
+from shardforge.sql.ddl.replication.following import check_no_slots
 from shardforge.sql.ddl.sequence_options import options_by_name
 
 _FIXED: Final = {
@@ -128,6 +129,7 @@ async def drop_database(ddl: Ddl, node: Node) -> str:
         raise QueryError("cannot drop a template database", "42809")
     if database.id == POSTGRES_DATABASE:
         raise unsupported('dropping database "postgres"')
+    check_no_slots(ddl.store.current(name).objects)
     users = await ddl.ctx.sessions_left(name)
     if users:
         plural = "is 1 other session" if users == 1 else f"are {users} other sessions"

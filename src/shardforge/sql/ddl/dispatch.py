@@ -29,6 +29,7 @@ from shardforge.sql.ddl.privileges.grants import grant
 from shardforge.sql.ddl.privileges.owned import alter_default_privileges, drop_owned, reassign_owned
 from shardforge.sql.ddl.privileges.policies import alter_policy, create_policy
 from shardforge.sql.ddl.privileges.roles import alter_role, create_role, drop_role, grant_role
+from shardforge.sql.ddl.replication.publications import alter_publication, create_publication
 from shardforge.sql.ddl.routines.functions import alter_routine, create_routine
 from shardforge.sql.ddl.routines.operators import define
 from shardforge.sql.ddl.routines.triggers import create_trigger
@@ -111,6 +112,8 @@ _STATEMENTS: Final[dict[str, Run]] = {
     "ClusterStmt": cluster,
     "LockStmt": lock_table,
     "RuleStmt": create_rule,
+    "CreatePublicationStmt": create_publication,
+    "AlterPublicationStmt": alter_publication,
 }
 
 _REFUSED: Final = {
@@ -122,8 +125,6 @@ _REFUSED: Final = {
     "AlterObjectDependsStmt": "ALTER ... DEPENDS ON EXTENSION",
     "AlterOperatorStmt": "ALTER OPERATOR ... SET",
     "AlterOpFamilyStmt": "ALTER OPERATOR FAMILY",
-    "AlterPublicationStmt": "ALTER PUBLICATION",
-    "AlterSubscriptionStmt": "ALTER SUBSCRIPTION",
     "AlterTableMoveAllStmt": "ALTER ... ALL IN TABLESPACE",
     "AlterTableSpaceOptionsStmt": "ALTER TABLESPACE",
     "AlterTypeStmt": "ALTER TYPE ... SET",
@@ -137,12 +138,9 @@ _REFUSED: Final = {
     "CreateOpClassStmt": "CREATE OPERATOR CLASS",
     "CreateOpFamilyStmt": "CREATE OPERATOR FAMILY",
     "CreatePLangStmt": "CREATE LANGUAGE",
-    "CreatePublicationStmt": "CREATE PUBLICATION",
-    "CreateSubscriptionStmt": "CREATE SUBSCRIPTION",
     "CreateTableSpaceStmt": "CREATE TABLESPACE",
     "CreateTransformStmt": "CREATE TRANSFORM",
     "CreateUserMappingStmt": "CREATE USER MAPPING",
-    "DropSubscriptionStmt": "DROP SUBSCRIPTION",
     "DropTableSpaceStmt": "DROP TABLESPACE",
     "DropUserMappingStmt": "DROP USER MAPPING",
     "ImportForeignSchemaStmt": "IMPORT FOREIGN SCHEMA",

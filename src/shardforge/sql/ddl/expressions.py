@@ -87,6 +87,13 @@ def predicate(ddl: Ddl, table: Table, node: Node) -> str:
     return expression_text(expression, column_names(table))
 
 
+def publication_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Expression]:
+    """The text of a publication's WHERE, and the expression."""
+    expression = _bind_node(ddl, table, node, "where")
+    _require_boolean(ddl, expression, node, "PUBLICATION WHERE")
+    return expression_text(expression, column_names(table)), expression
+
+
 def index_key(ddl: Ddl, table: Table, node: Node) -> tuple[int, str | None, int]:
     """(column, text, type) of an index expression: one that is just a column counts as that, and has no text."""
     expression = _bind_node(ddl, table, node, "index")

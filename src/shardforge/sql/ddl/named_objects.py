@@ -1,4 +1,4 @@
-"""ALTER, COMMENT and DROP for collations, text search objects and extended statistics.
+"""ALTER, COMMENT and DROP for collations, text search objects, extended statistics, publications and subscriptions.
 
 Source: PostgreSQL 15, src/backend/commands/{alter,dropcmds,comment}.c.
 """
@@ -22,17 +22,25 @@ from shardforge.sql.catalog.named_objects import (
 )
 from shardforge.sql.catalog.object_names import WORDS, object_named
 from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.names import schema_for_new, split_name
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import schema_for_new, split_name, strings
 
 KINDS: Final[dict[str, type[NamedObject]]] = {
     "OBJECT_TSCONFIGURATION": SearchConfiguration,
     "OBJECT_TSDICTIONARY": SearchDictionary,
     "OBJECT_COLLATION": Collation,
     "OBJECT_STATISTIC_EXT": ExtendedStatistics,
+    "OBJECT_PUBLICATION": Publication,
+    "OBJECT_SUBSCRIPTION": Subscription,
 }
+
+
+def name_parts(node: Node) -> list[str]:
+    """The name of such an object in a statement. Those of a whole database have no dots."""
+    return strings(node["List"]["items"] if "List" in node else [node])
 
 
 def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
@@ -52,17 +60,16 @@ async def altered_object(ddl: Ddl, names: Sequence[str], kind: type[Kind]) -> Ki
     return await ddl.lock_type(found, TableLockMode.ACCESS_EXCLUSIVE)
 
 
-def _ensure_free(ddl: Ddl, found: NamedObject, schema: Schema, name: str) -> None:
-    if ddl.catalog.objects.named(type(found), schema.id, name) is not None:
-        raise QueryError(f'{WORDS[type(found)]} "{name}" already exists in schema "{schema.name}"', "42710")
+def _ensure_free(ddl: Ddl, found: NamedObject, schema: Schema | None, name: str) -> None:
+    if ddl.catalog.objects.named(type(found), 0 if schema is None else schema.id, name) is not None:
+        place = "" if schema is None else f' in schema "{schema.name}"'
+        raise QueryError(f'{WORDS[type(found)]} "{name}" already exists{place}', "42710")
 
 
 async def rename_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], name: str) -> None:
     """ALTER ... RENAME TO."""
     found = await altered_object(ddl, names, kind)
-    schema = ddl.catalog.schema_by_id(found.schema_id)
-    assert schema is not None, "an object's schema exists while the object does"
-    _ensure_free(ddl, found, schema, name)
+    _ensure_free(ddl, found, ddl.catalog.schema_by_id(found.schema_id), name)
     await ddl.put(replace(found, name=name, version=found.version + 1))
 
 
@@ -81,7 +88,19 @@ async def move_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], s
 async def own_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], owner: int) -> None:
     """ALTER ... OWNER TO."""
     found = await altered_object(ddl, names, kind)
+    role, what = ddl.catalog.role_by_id(owner), _for_superusers(found)
+    # As in PostgreSQL, only a superuser may hand a whole database's or schema's changes to an ordinary role.
+    if what and not (role and role.superuser) and (ddl.ctx.access is not None or isinstance(found, Subscription)):
+        message = f'permission denied to change owner of {WORDS[kind]} "{found.name}"'
+        raise QueryError(message, "42501", hint=f"The owner of a {what} must be a superuser.")
     await ddl.put(replace(found, owner=owner, version=found.version + 1))
+
+
+def _for_superusers(found: NamedObject) -> str:
+    """What an object is called, if it is of a kind that ordinary roles cannot make."""
+    if isinstance(found, Publication) and (found.all_tables or found.schemas):
+        return f"FOR {'ALL TABLES' if found.all_tables else 'TABLES IN SCHEMA'} publication"
+    return "subscription" if isinstance(found, Subscription) else ""
 
 
 async def comment_on_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], text: str | None) -> None:

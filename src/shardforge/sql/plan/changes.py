@@ -11,12 +11,19 @@ from msgspec.structs import replace as replace_struct
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
 from shardforge.sql.bind.expressions.domains import storable
 from shardforge.sql.bind.inheritance import is_whole, members
-from shardforge.sql.bind.partitions import attnums_in, partition_map, partitions_in_order, partitions_of
+from shardforge.sql.bind.partitions import (
+    attnums_in,
+    partition_map,
+    partitions_in_order,
+    partitions_of,
+    with_partitions,
+)
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN, InheritanceMap
 from shardforge.sql.catalog.partitioning import PartitionMap
+from shardforge.sql.catalog.replication.publishing import publications, refusals
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.table_changes import (
     Membership,
@@ -65,10 +72,18 @@ class ChangePlanner:
             partitions=self._partitions(table),
             secured=not isinstance(bound, tree.Delete) and bool(bound.tests),
         )
+        if not isinstance(bound, tree.Insert) or (bound.conflict and bound.conflict.assignments is not None):
+            self._check_identity(table, "delete" if isinstance(bound, tree.Delete) else "update")
         if not isinstance(bound, tree.Insert) or bound.conflict is not None:
             self._unlinked.append(change)
         self._link()
         return change
+
+    def _check_identity(self, table: Table, action: str) -> None:
+        """Raises: 55000 or 42P10 unless subscribers can follow an action on a table and on its partitions."""
+        for one in with_partitions(self._catalog, table) if publications(self._catalog) else ():
+            if refusal := refusals(self._catalog, one).get(action):
+                raise refusal.error()
 
     def of_table(self, table: Table) -> TableChange:
         """The change that a foreign key's action makes; expressions are bound over attnums."""
@@ -115,6 +130,7 @@ class ChangePlanner:
             domains=self._domains(table, {c.id: ColumnId(c.id) for c in table.columns}),
             within=self._within(table),
             partitions=self._partitions(table),
+            refusals=refusals(self._catalog, table),
         )
         self._unlinked.append(change)
         return change

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import InheritanceMap
 from shardforge.sql.catalog.partitioning import PartitionMap
+from shardforge.sql.catalog.replication.publishing import Refusal
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,3 +92,5 @@ class TableChange:
     partitions: Partitions | None = None
     secured: bool = False
     """Whether policies hide some rows from who changes them."""
+    refusals: Mapping[str, Refusal] = field(default_factory=dict)
+    """The actions that the table's subscribers could not follow."""

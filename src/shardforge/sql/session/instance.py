@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
 from shardforge.ids import TxnId
-from shardforge.ports import Clock
+from shardforge.ports import Clock, Upstreams
 from shardforge.sql.bulk.workers import Workers
+from shardforge.sql.catalog.replication.positions import Receiving
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.execute.spilling.spill import SpillSpace
@@ -139,6 +140,9 @@ class Instance:
     """The worker processes for bulk work."""
     renewer: Renewer | None = None
     """The background work on statistics."""
+    upstreams: Upstreams | None = None
+    receiving: dict[int, Receiving] = field(default_factory=dict)
+    """The workers of subscriptions in this process."""
     ends_awaited: list[asyncio.Future[None]] = field(default_factory=list)
     """The futures of those who wait for a session to end."""
     tasks: set[asyncio.Task[None]] = field(default_factory=set)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from shardforge.ids import Timestamp
+from shardforge.sql.catalog.replication.slots import Sending
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.session.settings.values import Settings
@@ -66,6 +68,10 @@ class Process:
         """The advisory locks, by their keys in the lock table. Only `SessionLocks` changes them."""
         self.overlay: CatalogSnapshot | None = None
         """The catalog as this transaction's own DDL has made it."""
+        self.sending: dict[str, Sending] = {}
+        """The replication slots that it has, by name."""
+        self.exported: set[Timestamp] = set()
+        """The snapshots that it keeps for others."""
         self._transaction: Transaction | None = None
 
     @property

@@ -43,10 +43,11 @@ from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.plan_cache.shared_plans import prepare_shared
 from shardforge.sql.session.plan_cache.statements import prepare_statement
 from shardforge.sql.session.process import NO_ORIGIN, Origin
+from shardforge.sql.session.replication.slots import SessionSlots
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.session.transaction import as_of, commit, older_snapshot, on_commit, read_only
+from shardforge.sql.session.transaction import as_of, commit, older_snapshot, on_commit, read_only, shared_snapshots
 from shardforge.sql.session.transaction.savepoint import Savepoints
 from shardforge.sql.session.transaction.table_locks import locked
 from shardforge.txn.coordinator import Transaction
@@ -87,6 +88,7 @@ class Session(SessionState):
         self.advisory = SessionLocks(self)
         self.large_objects = LargeObjects(self)
         self.savepoints = Savepoints(self, self.advisory, self.large_objects)
+        self.slots = SessionSlots(self)
         instance.add(self)
 
     def virtual_context(self) -> Introspection:
@@ -202,6 +204,8 @@ class Session(SessionState):
         self.overlay = None
         self.numbered_us = 0
         self.savepoints.clear()
+        if self.exported:
+            shared_snapshots.end_exports(self)
         self._unlock()
         if self.channels.changed:
             self.channels.transaction_ended(committed=committed)
@@ -227,6 +231,12 @@ class Session(SessionState):
             self.instance.catalog.locks.release_all(self.lock_owner)
         if self.large_objects.opened:
             self.large_objects.close_since(frozenset())
+
+    async def export_snapshot(self) -> str:
+        """The identifier of the snapshot, which is kept until the transaction ends. Raises: 25001."""
+        if self.savepoints:
+            raise QueryError("cannot export a snapshot from a subtransaction", "25001")
+        return shared_snapshots.export(self, await self.transaction().read_timestamp())
 
     async def finish_implicit(self) -> None:
         """Commit the implicit transaction, if no BEGIN has been given."""

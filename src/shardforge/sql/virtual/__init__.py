@@ -35,6 +35,7 @@ _MODULES = (
     "policies",
     "progress",
     "relations",
+    "replication",
     "roles",
     "statistics",
     "triggers",

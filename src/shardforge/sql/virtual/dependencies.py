@@ -99,7 +99,8 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
         for key in meaning(ctx, relation.id, view).keys:
             yield _depends(REWRITE, rule, CONSTRAINT, key, "n")
     for named in ctx.snapshot.objects:
-        yield _depends(TABLES[type(named)], named.id, NAMESPACE, named.schema_id, "n")
+        if named.schema_id:
+            yield _depends(TABLES[type(named)], named.id, NAMESPACE, named.schema_id, "n")
         if isinstance(named, ExtendedStatistics):
             for part in named.columns or (0,):
                 yield _depends(EXTENDED_STATISTICS, named.id, CLASS, named.table, "a", refsub=part)

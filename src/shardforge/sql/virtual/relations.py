@@ -26,6 +26,7 @@ from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, 
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
 from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import SEQUENCE_COLUMNS, VirtualContext
+from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS, CatalogSnapshot
 from shardforge.sql.stored.chosen_names import column_labels
 from shardforge.sql.stored.rules import ruled
@@ -62,6 +63,8 @@ HEAP, BTREE, HASH = 2, 403, 405
 TABLES: Final[dict[type, int]] = {
     Collation: COLLATION,
     ExtendedStatistics: EXTENDED_STATISTICS,
+    Publication: 6104,
+    Subscription: 6100,
     SearchConfiguration: SEARCH_CONFIGURATION,
     SearchDictionary: SEARCH_DICTIONARY,
 }

@@ -64,7 +64,7 @@ def bind_set_clause(scope: Scope, table: Table, items: list[Node], alias: str) -
         value = _value(scope, entry["val"], rows, steps)
         if column.id in assignments and not (steps and column.id in partial):
             raise scope.shared.error(f'multiple assignments to same column "{column.name}"', "42601")
-        if value is not None:
+        if value is not None and "overriding" not in entry:  # a subscription sets identity columns too
             _check_assignable(scope, column)
         if steps:
             assert value is not None, "checked by _value"

@@ -24,7 +24,6 @@ _ABSENT: Final = {
     "OBJECT_LANGUAGE": "language",
     "OBJECT_OPCLASS": "operator class",
     "OBJECT_OPFAMILY": "operator family",
-    "OBJECT_PUBLICATION": "publication",
     "OBJECT_STATISTIC_EXT": "statistics object",
     "OBJECT_TSPARSER": "text search parser",
     "OBJECT_TSTEMPLATE": "text search template",

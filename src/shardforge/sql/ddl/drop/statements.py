@@ -15,6 +15,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ForeignKey, Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.replication.publishing import publications
 from shardforge.sql.catalog.snapshot import (
     SYSTEM_SCHEMAS,
     Change,
@@ -31,7 +32,7 @@ from shardforge.sql.ddl.extensions import dropped_extension
 from shardforge.sql.ddl.indexes.drop_index import drop_indexes, remove_index
 from shardforge.sql.ddl.indexes.statistics import statistics_of
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
-from shardforge.sql.ddl.named_objects import dropped_object
+from shardforge.sql.ddl.named_objects import dropped_object, name_parts
 from shardforge.sql.ddl.names import (
     WORDS,
     is_of_kind,
@@ -43,6 +44,7 @@ from shardforge.sql.ddl.names import (
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.privileges.policies import drop_policy
+from shardforge.sql.ddl.replication.following import check_no_slots, unpublish
 from shardforge.sql.ddl.routines.functions import find_routine
 from shardforge.sql.ddl.routines.operators import drop_operators
 from shardforge.sql.ddl.routines.triggers import drop_trigger
@@ -71,6 +73,7 @@ _TAGS: Final = {
     "OBJECT_PROCEDURE": "DROP PROCEDURE",
     "OBJECT_ROUTINE": "DROP ROUTINE",
     "OBJECT_AGGREGATE": "DROP AGGREGATE",
+    "OBJECT_PUBLICATION": "DROP PUBLICATION",
     "OBJECT_COLLATION": "DROP COLLATION",
     "OBJECT_STATISTIC_EXT": "DROP STATISTICS",
     "OBJECT_TSCONFIGURATION": "DROP TEXT SEARCH CONFIGURATION",
@@ -249,7 +252,7 @@ async def _drop_routines(ddl: Ddl, node: Node, kind: str, *, cascade: bool, miss
 async def _drop_named(ddl: Ddl, node: Node, kind: str, *, cascade: bool, missing_ok: bool) -> None:
     plan = DropPlan()
     for item in node["objects"]:
-        found = dropped_object(ddl, strings(item["List"]["items"]), NAMED[kind], missing_ok=missing_ok)
+        found = dropped_object(ddl, name_parts(item), NAMED[kind], missing_ok=missing_ok)
         if found is not None:
             plan.objects[found.id] = found
     names = [describe(ddl, found) for found in plan.objects.values()]
@@ -310,6 +313,8 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
             left is not None and column.type_oid in ROW_OIDS
         ):  # their texts cannot be read once the type's table has gone
             await remove_uses(ddl, left, column)
+    check_no_slots(plan.objects.values())
+    await unpublish(ddl, publications(ddl.catalog), plan.relations.keys() | plan.schemas.keys())
     await remove(ddl, plan)
     await drop_casts_of(ddl, list(plan.types.values()))
     for table, column in plan.columns.values():

@@ -29,6 +29,7 @@ from shardforge.sql.ddl.drop.dependencies import describe
 from shardforge.sql.ddl.indexes.create_index import require_class
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
 from shardforge.sql.ddl.privileges.policies import check_no_policy
+from shardforge.sql.ddl.replication.following import check_not_filtered
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import check_collation
@@ -121,6 +122,7 @@ def _evaluator(ddl: Ddl, table: Table, column: Retyped) -> Evaluate:
 def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
     column = build.existing_column(table, command["name"])
     check_not_in_key(ddl, table, column, "alter")
+    check_not_filtered(ddl, table, column)
     node = command["def"]["ColumnDef"]
     type_oid, typmod, domain = column_type(ddl, node["typeName"], column.name)
     if column.generated is not None and "raw_default" in node:

@@ -29,6 +29,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.dependencies import Dependents, describe
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
 from shardforge.sql.ddl.drop.statements import remove
+from shardforge.sql.ddl.replication.following import naming_column
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_foreign_key, add_key
@@ -155,6 +156,8 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
     what = f"column {name} of {describe(ddl, table)}"
     for other in dependent:
         plan.reports.append((f"column {other.name} of {describe(ddl, table)}", what))
+    for publication in naming_column(ddl, table, column):
+        plan.reports.append((f"publication of {describe(ddl, table)} in publication {publication.name}", what))
     settle(ddl, plan, what, cascade=cascade)
     await remove(ddl, plan)
     for gone in (column, *dependent):

@@ -15,6 +15,7 @@ from shardforge.sql.ddl.backfill.conversion import copied_columns
 from shardforge.sql.ddl.backfill.rewrite import rewrite
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.ddl.replication.following import naming
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import check_shard_key
 from shardforge.sql.ddl.tables.storage_options import changed_options, kept, named_options, sharding_of
@@ -122,6 +123,9 @@ async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
         raise QueryError(f'cannot change logged status of table "{table.name}" because it is temporary', "42P16")
     if unlogged == table.unlogged:
         return table
+    if unlogged and any(naming(ddl, table)):
+        message = f'cannot change table "{table.name}" to unlogged because it is part of a publication'
+        raise QueryError(message, "55000", detail="Unlogged relations cannot be replicated.")
     # A dump must load into PostgreSQL, where a logged table cannot refer to an unlogged one.
     related = table.referenced_by if unlogged else [key.target for key in table.foreign_keys]
     for other in map(ddl.catalog.table_by_id, related):
@@ -144,7 +148,7 @@ async def set_sequence_logged(ddl: Ddl, found: Sequence, *, unlogged: bool) -> N
 
 
 async def set_replica_identity(ddl: Ddl, table: Table, command: Node) -> Table:
-    """REPLICA IDENTITY. Change feeds do not depend on it. Raises: 42704, 42809, 0A000."""
+    """REPLICA IDENTITY. Raises: 42704, 42809, 0A000."""
     node = command["def"]["ReplicaIdentityStmt"]
     name = node.get("name")
     if name is not None:

@@ -13,6 +13,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.drop_index import remove_index
 from shardforge.sql.ddl.indexes.statistics import drop_statistics_with
+from shardforge.sql.ddl.replication.following import naming_column, unpublish
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
@@ -33,6 +34,7 @@ async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
     if column.id in table.sharding.shard_key:
         raise unsupported(f'dropping shard_key column "{column.name}"')
     await drop_statistics_with(ddl, table, column)
+    await unpublish(ddl, naming_column(ddl, table, column), (table.id,))
     for index in build.public_indexes(table):
         if index_uses(ddl, table, index, column.id):
             if index.primary:

@@ -108,7 +108,8 @@ async def empty_at_commit(ctx: DdlContext, table: Table) -> None:
 async def empty(ddl: Ddl, table: Table) -> Table:
     """Give the table a new storage without rows."""
     await ddl.mark_dropped(table)
-    changed = replace(table, storage_id=await ddl.new_oid(), epoch=table.epoch + 1, version=table.version + 1)
+    epoch, version = table.epoch + 1, table.version + 1
+    changed = replace(table, storage_id=await ddl.new_oid(), epoch=epoch, truncated_epoch=epoch, version=version)
     with ddl.permitted():
         await ddl.put(changed)
     return changed

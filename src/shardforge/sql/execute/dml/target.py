@@ -178,6 +178,7 @@ class Target:
 
         Rows whose keys change are locked for that: others may refer to the keys.
         """
+        self._check_identity("update")
         run.exec.usage.of(self.table.id).updated += len(changes)
         affected = self.affected(assigned)
         attnums = self._replaced(changes[0]) if self.fires and len(changes) == 1 else affected.changed
@@ -194,6 +195,11 @@ class Target:
             await self._move(changes, touched, run)
         if self.is_followed:
             await self.follow(UPDATE, changes, run, affected)
+
+    def _check_identity(self, action: str) -> None:
+        """The planner checks the table that a statement names; this is for those that foreign keys lead to."""
+        if action in self.change.refusals:
+            raise self.change.refusals[action].error()
 
     def _replaced(self, change: Changed) -> frozenset[int]:
         """The columns that may have other values than before. Triggers could change all, but seldom do."""
@@ -300,6 +306,7 @@ class Target:
         await self._queue(DELETE, [change], run, own, self._after_triggers(DELETE, None), alone=False)
 
     async def _remove(self, changes: Sequence[Changed], run: Run) -> None:
+        self._check_identity("delete")
         run.exec.usage.of(self.table.id).deleted += len(changes)
         for portion in portions(changes):
             gone, rows = RowWrites([]), [change.old or () for change in portion]

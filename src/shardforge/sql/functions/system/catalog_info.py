@@ -183,7 +183,9 @@ def pg_get_statisticsobjdef_expressions(context: EvalContext, oid: int) -> Array
     return Array(found[2]) if found is not None and found[2] else None
 
 
-implements("pg_relation_is_publishable")(lambda oid: False)
+_register("pg_relation_is_publishable", "relation_is_publishable")
+_register("pg_get_replica_identity_index", "replica_identity_index")
+_register("pg_get_publication_tables", "publication_tables")
 _register("pg_get_partkeydef", "get_partkeydef")
 _register("pg_get_partition_constraintdef", "get_partition_constraintdef")
 _register("pg_partition_ancestors", "partition_ancestors")

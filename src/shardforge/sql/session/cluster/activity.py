@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final, NamedTuple
 
 from shardforge.scheduler.yielding import each
@@ -16,6 +17,14 @@ from shardforge.telemetry import Sample
 
 QUERY_CHARACTERS_MAX: Final = 64 * 1024
 """Other processes see so much of a statement's text."""
+
+_SOURCE: Final = re.compile(r"\b(?:create|alter)\s+subscription\b.*?\bconnection\b", re.IGNORECASE | re.DOTALL)
+
+
+def _without_source(query: str) -> str:
+    """The connection string of a subscription may have a password."""
+    found = _SOURCE.search(query)
+    return query if found is None else query[: found.end()] + " ..."
 
 
 class Doing(NamedTuple):
@@ -56,7 +65,7 @@ def _activity(session: Process, characters_max: int | None) -> Activity:
         client_addr=session.origin.host or None,
         client_port=session.origin.port or None,
         state=session.state,
-        query=session.query[:characters_max],
+        query=_without_source(session.query[:characters_max]),
         backend_start=session.started_us - UNIX_EPOCH_TO_2000_US,
         xact_start=began,
         query_start=session.statement_us - UNIX_EPOCH_TO_2000_US,

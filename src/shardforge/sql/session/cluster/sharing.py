@@ -9,6 +9,9 @@ from shardforge.sql.session.cluster.advisory_client import AdvisoryClient
 from shardforge.sql.session.cluster.notifications import ClusterChannels
 from shardforge.sql.session.cluster.system_settings import RELOAD, follow_settings
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.replication.slots import SENDING, keep_slots
+from shardforge.sql.session.subscriptions.source import RECEIVING
+from shardforge.sql.session.transaction.shared_snapshots import EXPORTER
 from shardforge.txn.deadlock import DeadlockSearch
 from shardforge.txn.store import Store
 
@@ -23,5 +26,7 @@ def share(instance: Instance, store: Store) -> None:
     _ = instance.spawn(instance.deadlocks.run())
     store.while_controller(partial(instance.advisory.control, store))
     follow_settings(instance, membership)
-    for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, RELOAD):
+    store.while_controller(partial(keep_slots, instance))
+    others = RELOAD, SENDING, RECEIVING, EXPORTER
+    for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, *others):
         question.serve(instance, membership)

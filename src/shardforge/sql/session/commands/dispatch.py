@@ -35,7 +35,8 @@ from shardforge.sql.session.settings import restricted
 from shardforge.sql.session.settings.parameters import parameter
 from shardforge.sql.session.settings.roles import SESSION
 from shardforge.sql.session.settings.values import COMMIT_KEY
-from shardforge.sql.session.transaction import commit_key, read_only
+from shardforge.sql.session.subscriptions import statements as subscribing
+from shardforge.sql.session.transaction import commit_key, read_only, shared_snapshots
 
 if TYPE_CHECKING:
     from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -274,6 +275,8 @@ async def _set(session: Session, node: Node, prepared: Prepared, params: Sequenc
         if not session.in_block and not session.routines.running:
             session.notice("WARNING", "25P01", "SET TRANSACTION can only be used in transaction blocks")
         await _set_transaction(session, node["args"])
+    elif kind == "VAR_SET_MULTI" and name == "TRANSACTION SNAPSHOT":
+        await shared_snapshots.adopt(session, constant(node["args"][0]))
     elif kind == "VAR_SET_MULTI" and name == "SESSION CHARACTERISTICS":
         _set_modes(session, node["args"], prefix="default_transaction_")
     elif kind == "VAR_RESET_ALL":
@@ -353,6 +356,9 @@ _TABLE: dict[str, Run] = {
     "VariableShowStmt": _show,
     "ConstraintsSetStmt": set_constraints.run,
     "AlterSystemStmt": alter_system.run,
+    "CreateSubscriptionStmt": subscribing.create,
+    "AlterSubscriptionStmt": subscribing.alter,
+    "DropSubscriptionStmt": subscribing.drop,
     "DiscardStmt": _discard,
     "ListenStmt": _listen,
     "UnlistenStmt": _unlisten,

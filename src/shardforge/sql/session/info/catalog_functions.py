@@ -44,6 +44,7 @@ from shardforge.sql.session.info.comments import comment_on
 from shardforge.sql.session.info.object_descriptions import describe_object
 from shardforge.sql.session.info.partition_trees import partition_ancestors, partition_tree
 from shardforge.sql.session.info.privilege_functions import has_privilege, has_role
+from shardforge.sql.session.info.published_tables import PublishedTables
 from shardforge.sql.session.info.search_objects import SearchObjects
 from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.stored.partition_constraints import partition_constraint
@@ -73,7 +74,7 @@ from shardforge.sql.virtual.relations import rewrite_oid
 from shardforge.storedtypes import is_composite
 
 
-class CatalogFunctions(SearchObjects):
+class CatalogFunctions(SearchObjects, PublishedTables):
     """Answers about objects, from one snapshot, under one search path."""
 
     def __init__(

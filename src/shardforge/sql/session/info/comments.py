@@ -10,7 +10,15 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.virtual.relations import system_descriptions
 
-_OF_NAMED_OBJECTS: Final = (None, "pg_collation", "pg_statistic_ext", "pg_ts_config", "pg_ts_dict")
+_OF_NAMED_OBJECTS: Final = (
+    None,
+    "pg_collation",
+    "pg_statistic_ext",
+    "pg_ts_config",
+    "pg_ts_dict",
+    "pg_publication",
+    "pg_subscription",
+)
 
 
 def comment_on(snapshot: CatalogSnapshot, oid: int, catalog: str | None) -> str | None:

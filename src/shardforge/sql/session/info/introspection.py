@@ -23,6 +23,14 @@ from shardforge.sql.catalog.relations import (
     RowLock,
     TableMetrics,
 )
+from shardforge.sql.catalog.replication.positions import (
+    Applied,
+    Receiving,
+    applied_key,
+    decode_applied,
+    subscribed_tables,
+)
+from shardforge.sql.catalog.replication.slots import Sending, Slot, all_slots
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.execute.usage import Counts
@@ -30,8 +38,10 @@ from shardforge.sql.session.cluster.activity import COUNTERS, DOING, PROGRESSING
 from shardforge.sql.session.cluster.lock_view import LockView
 from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
+from shardforge.sql.session.replication.slots import SENDING
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.subscriptions.source import RECEIVING
 from shardforge.sql.statistics.renewal import TableActivity
 from shardforge.sql.virtual.few_relations import FewRelations
 
@@ -103,6 +113,26 @@ class Introspection:
         for process in wait_here(PROGRESSING.ask_all(self.session.instance, None)):
             found: list[tuple[int, str, Progress]] = [*process.copies, *process.builds]
             yield from ((pid, progress) for pid, user, progress in found if self.session.may_watch(user))
+
+    def slots(self) -> list[Slot]:
+        """The replication slots of all databases."""
+        return wait_here(all_slots(self.session.coordinator))
+
+    def sending(self) -> list[Sending]:
+        """The slots that sessions have."""
+        return [one for process in wait_here(SENDING.ask_all(self.session.instance, None)) for one in process]
+
+    def receiving(self) -> list[Receiving]:
+        """The workers of subscriptions."""
+        return [one for process in wait_here(RECEIVING.ask_all(self.session.instance, None)) for one in process]
+
+    def applied(self, subscription: int) -> Applied:
+        """The durable state of a subscription."""
+        return decode_applied(wait_here(self.session.coordinator.read_latest(applied_key(subscription))))
+
+    def subscribed(self, subscription: int) -> dict[int, int | None]:
+        """Where each table of a subscription was copied."""
+        return wait_here(subscribed_tables(self.session.coordinator, subscription))
 
     @property
     def live(self) -> LiveConfig:

@@ -18,6 +18,7 @@ from shardforge.config.sections import Config, value_of
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.replication.slots import SLOTS_MAX
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.plan import SWITCHES
 from shardforge.sql.routines.extra_checks import checks_in
@@ -304,7 +305,9 @@ _TABLE = [
     Parameter("transaction_read_only", "off", switch),
     Parameter("transaction_timeout", "0", _no_timeout),
     Parameter("transform_null_equals", "off", _only_off),
-    Parameter("wal_level", "replica", _any, read_only=True),
+    Parameter("wal_level", "logical", _any, read_only=True),
+    Parameter("max_replication_slots", str(SLOTS_MAX), _any, read_only=True),
+    Parameter("max_wal_senders", str(SLOTS_MAX), _any, read_only=True),
     _like_postgresql("work_mem", "4MB"),
     Parameter("xmlbinary", "base64", _one_of("base64", "hex")),
     Parameter("xmloption", "content", _one_of("content", "document")),

@@ -10,6 +10,8 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import empty_at_commit, execute_ddl
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.replication.following import note_refilled
 from shardforge.sql.parse import parse
 from shardforge.sql.session import temporary
 from shardforge.sql.session.commands.ddl_context import SessionDdl
@@ -52,6 +54,9 @@ async def _finish(session: SessionState, transaction: Transaction) -> None:
         schema = temporary.schema_of(session)
         if schema:
             await _obey(session, transaction, schema)
+    if session.overlay is not None:
+        with transaction.as_of_now():
+            await note_refilled(Ddl(_LastDdl(session, transaction)))
 
 
 async def _obey(session: SessionState, transaction: Transaction, schema_name: str) -> None:

@@ -1,0 +1,160 @@
+"""Replication connections to the sources of subscriptions, by libpq: it knows connection strings, TLS and SCRAM."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import NetworkError, QueryError
+from shardforge.shard.waiting import Signal
+
+if TYPE_CHECKING:
+    from psycopg import AsyncConnection
+    from psycopg.pq.abc import PGresult
+
+BATCH_BYTES: Final = 256 << 10
+BATCH_MESSAGES: Final = 2000
+"""`receive` takes about so much at a time: a millisecond or two."""
+_SECRETS: Final = ("password", "sslpassword", "scram_client_key", "scram_server_key", "oauth_client_secret")
+_DEFAULTS: Final = {"connect_timeout": "10", "keepalives_idle": "30", "keepalives_interval": "10"}
+
+
+def _parameters(connection: str) -> dict[str, str]:
+    import psycopg.conninfo  # a node without subscriptions does not load it
+
+    try:
+        return {name: str(value) for name, value in psycopg.conninfo.conninfo_to_dict(connection).items()}
+    except psycopg.Error:
+        raise QueryError("invalid connection string syntax", "42601") from None  # libpq's words may quote a password
+
+
+class LibpqUpstreams:
+    """See `Upstreams`."""
+
+    def shown(self, connection: str) -> str:
+        """See `Upstreams`."""
+        from psycopg.conninfo import make_conninfo
+
+        parameters = _parameters(connection)
+        kept = {name: value for name, value in parameters.items() if name not in _SECRETS}
+        return connection if kept == parameters else make_conninfo("", **kept)
+
+    async def connect(self, connection: str, application: str) -> LibpqUpstream:
+        """See `Upstreams`."""
+        import psycopg.conninfo
+
+        chosen = _DEFAULTS | {"fallback_application_name": application} | _parameters(connection)
+        whole = psycopg.conninfo.make_conninfo("", **chosen | {"replication": "database", "client_encoding": "UTF8"})
+        try:  # psycopg's timeouts need a task, which a statement is not
+            return LibpqUpstream(await asyncio.create_task(psycopg.AsyncConnection.connect(whole, autocommit=True)))
+        except psycopg.Error as error:
+            raise NetworkError(f"could not connect to the publisher: {_line(error)}", "08006") from None
+
+
+def _line(error: object) -> str:
+    return str(error).strip().partition("\n")[0]
+
+
+class LibpqUpstream:
+    """See `Upstream`."""
+
+    def __init__(self, connection: AsyncConnection[object]) -> None:
+        import psycopg
+
+        self._connection = connection  # it would close its socket when it is freed
+        self._libpq = connection.pgconn
+        self.version = self._libpq.server_version
+        self._statuses, self._fields, self._error = psycopg.pq.ExecStatus, psycopg.pq.DiagnosticField, psycopg.Error
+        self._streams = self._ended = False
+
+    async def rows(self, command: str) -> list[list[str | None]]:
+        """See `Upstream`."""
+        try:
+            self._libpq.send_query(command.encode())
+            while self._libpq.flush():
+                await self._ready(None, writing=True)
+            return await self._results()
+        except self._error as error:
+            raise self._lost(error) from None
+
+    async def _results(self) -> list[list[str | None]]:
+        libpq, last = self._libpq, None
+        while True:
+            while libpq.is_busy():
+                await self._ready(None)
+                libpq.consume_input()
+            result = libpq.get_result()
+            if result is None:
+                break
+            if result.status in (self._statuses.COPY_OUT, self._statuses.COPY_BOTH):
+                self._streams, self._ended = result.status == self._statuses.COPY_BOTH, False
+                return []
+            if last is None or last.status != self._statuses.FATAL_ERROR:
+                last = result
+        if last is not None and last.status == self._statuses.FATAL_ERROR:
+            raise self._refusal(last)
+        return [] if last is None else _values(last)
+
+    def _refusal(self, result: PGresult) -> NetworkError:
+        fields = self._fields.SQLSTATE, self._fields.MESSAGE_PRIMARY, self._fields.MESSAGE_DETAIL
+        sqlstate, message, detail = ((result.error_field(field) or b"").decode(errors="replace") for field in fields)
+        message = message or _line(result.error_message.decode(errors="replace"))
+        return NetworkError(f"the publisher says: {message}", sqlstate or "08006", detail=detail)
+
+    def _lost(self, error: object) -> NetworkError:
+        return NetworkError(f"the connection to the publisher was lost: {_line(error)}", "08006")
+
+    async def receive(self, seconds: float) -> list[bytes] | None:
+        """See `Upstream`."""
+        try:
+            await asyncio.sleep(0)  # a source that is never idle must not keep the event loop
+            while (found := self._here()) == []:
+                self._libpq.consume_input()
+                if (found := self._here()) != [] or not seconds or not await self._ready(seconds):
+                    break
+            if found is None:
+                self._streams = False
+                await self._results()
+        except self._error as error:
+            raise self._lost(error) from None
+        return found
+
+    def _here(self) -> list[bytes] | None:
+        """The messages that libpq has read; None at the end."""
+        take, size = self._libpq.get_copy_data, 0
+        found: list[bytes] = []
+        while not self._ended and size < BATCH_BYTES and len(found) < BATCH_MESSAGES:
+            length, data = take(1)
+            if length <= 0:
+                self._ended = length < 0
+                break
+            found.append(bytes(data))
+            size += length
+        return found or (None if self._ended else [])
+
+    def send(self, message: bytes) -> None:
+        """See `Upstream`."""
+        try:
+            if self._streams:
+                self._libpq.put_copy_data(message)
+                self._libpq.flush()
+        except self._error:
+            self._streams = False  # `receive` tells of it
+
+    async def _ready(self, seconds: float | None, *, writing: bool = False) -> bool:
+        loop, socket, ready = asyncio.get_running_loop(), self._libpq.socket, Signal()
+        (loop.add_writer if writing else loop.add_reader)(socket, ready.send)
+        try:
+            return await ready.wait(seconds)
+        finally:
+            (loop.remove_writer if writing else loop.remove_reader)(socket)
+
+    def close(self) -> None:
+        """See `Upstream`."""
+        self._streams = False
+        self._libpq.finish()
+
+
+def _values(result: PGresult) -> list[list[str | None]]:
+    cells = ([result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples))
+    return [[None if value is None else bytes(value).decode() for value in row] for row in cells]

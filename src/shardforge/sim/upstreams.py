@@ -1,0 +1,99 @@
+"""Replication connections in the simulator. They lead to any node of the simulated cluster itself.
+
+A connection string is the name of a database.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import DatabaseError, NetworkError
+from shardforge.server.pgwire.backend import message
+from shardforge.sim.driver import Driver
+from shardforge.sim.world import World
+
+if TYPE_CHECKING:
+    from shardforge.server.pgwire.connection import Connection
+
+BATCH_MAX: Final = 20
+
+
+class SimUpstreams:
+    """See `Upstreams`."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+
+    def shown(self, connection: str) -> str:
+        """See `Upstreams`."""
+        return connection
+
+    async def connect(self, connection: str, application: str) -> SimUpstream:
+        """See `Upstreams`."""
+        world = self._world
+        await asyncio.sleep(world.delay())
+        accepted = world.random.choice(world.listeners)()
+        if accepted is None:
+            raise NetworkError("the node does not run", "08006")
+        upstream = SimUpstream(accepted, world)
+        try:
+            await upstream.log_in(database=connection, replication="database")
+        except (DatabaseError, asyncio.CancelledError) as error:
+            upstream.close()
+            raise _of_network(error) from None
+        return upstream
+
+
+def _of_network(error: BaseException) -> BaseException:
+    return NetworkError(error.message, error.sqlstate) if isinstance(error, DatabaseError) else error
+
+
+class SimUpstream(Driver):
+    """See `Upstream`."""
+
+    version = 150000
+
+    def __init__(self, connection: Connection, world: World) -> None:
+        super().__init__(connection, world.random)
+        self._world = world
+        self._coming: asyncio.Task[tuple[bytes, bytes]] | None = None
+        self._streams = False
+
+    async def rows(self, command: str) -> list[list[str | None]]:
+        """See `Upstream`."""
+        await asyncio.sleep(self._world.delay())
+        try:
+            rows, tag = await self._answer(message(b"Q", command.encode() + b"\0"))
+        except DatabaseError as error:
+            raise _of_network(error) from None
+        self._streams = tag == "W"
+        return [[None if value is None else str(value) for value in row] for row in rows]
+
+    async def receive(self, seconds: float) -> list[bytes] | None:
+        """See `Upstream`. A transaction often comes in several parts."""
+        found: list[bytes] = []
+        for _ in range(self._world.random.randint(1, BATCH_MAX)):
+            coming = self._coming = self._coming or asyncio.create_task(self._next())
+            await asyncio.wait({coming}, timeout=self._world.delay() + (0 if found else seconds))
+            if not coming.done() or (found and (coming.exception() or coming.result()[0] != b"d")):
+                break
+            self._coming, (kind, body) = None, coming.result()
+            if kind == b"E":
+                raise _of_network(self.error_of(body))
+            if kind == b"c":
+                await self._answer(b"")
+                return None
+            found.append(body)
+        return found
+
+    def send(self, data: bytes, /) -> None:
+        """See `Upstream`."""
+        if self._streams and not self.is_closing():
+            self._connection.data_received(message(b"d", data))
+
+    def close(self) -> None:
+        """End the connection, from either side."""
+        super().close()
+        if self._coming is not None:
+            self._coming.add_done_callback(lambda task: task.cancelled() or task.exception())

@@ -1,0 +1,1 @@
+"""What logical replication stores: publications, subscriptions, slots, and how far each subscription is."""

@@ -1,0 +1,69 @@
+"""The descriptors of publications and subscriptions. Both belong to a database, and to none of its schemas."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+ACTIONS: Final = ("insert", "update", "delete", "truncate")
+
+
+class PublishedTable(msgspec.Struct, frozen=True):
+    """A table that a publication names."""
+
+    oid: int
+    table: int
+    columns: tuple[int, ...] = ()
+    """The column list; (): all columns."""
+    condition: str | None = None
+    """The row filter, as stored text over the table's columns."""
+    condition_columns: tuple[int, ...] = ()
+
+
+class PublishedSchema(msgspec.Struct, frozen=True):
+    """A schema that a publication names."""
+
+    oid: int
+    schema: int
+
+
+class Publication(msgspec.Struct, frozen=True):
+    """A set of tables whose changes a slot can send."""
+
+    id: int
+    name: str
+    schema_id: int = 0
+    all_tables: bool = False
+    actions: tuple[str, ...] = ACTIONS
+    via_root: bool = False
+    """Whether the changes of partitions are sent as those of their topmost published ancestor."""
+    tables: tuple[PublishedTable, ...] = ()
+    schemas: tuple[PublishedSchema, ...] = ()
+    owner: int = 10
+    version: int = 1
+    comment: str | None = None
+
+
+class Subscription(msgspec.Struct, frozen=True):
+    """The order to apply the changes that another server publishes."""
+
+    id: int
+    name: str
+    connection: str
+    """The connection string, which may have a password. Nothing shows it."""
+    shown_connection: str
+    publications: tuple[str, ...]
+    slot: str | None
+    schema_id: int = 0
+    enabled: bool = True
+    disable_on_error: bool = False
+    binary: bool = False
+    streaming: bool = False
+    synchronous_commit: str = "off"
+    """These three are only noted, for dumps."""
+    skip: int = 0
+    """The position of the commit of a transaction that is to be left out."""
+    owner: int = 10
+    version: int = 1
+    comment: str | None = None

@@ -1,0 +1,146 @@
+"""Which tables a publication has, and under which name, column list and row filter their changes go out. PURE.
+
+Source: PostgreSQL 15, chapter 31.1 to 31.4; src/backend/catalog/pg_publication.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.catalog.replication.descriptors import Publication, PublishedTable
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot
+
+
+class Published(NamedTuple):
+    """How one publication sends the changes of one table."""
+
+    publication: Publication
+    shown: Table
+    """The table itself, or the ancestor that it is sent as."""
+    listed: PublishedTable | None
+    """The column list and row filter, over the columns of `shown`."""
+
+
+class Refusal(NamedTuple):
+    """Why a table's rows may not be updated, or not be deleted."""
+
+    message: str
+    sqlstate: str
+    detail: str = ""
+    hint: str = ""
+
+    def error(self) -> QueryError:
+        """The error to raise."""
+        return QueryError(self.message, self.sqlstate, detail=self.detail, hint=self.hint)
+
+
+def publications(catalog: CatalogSnapshot) -> list[Publication]:
+    """All publications of the database, the oldest first."""
+    return sorted((found for found in catalog.objects if isinstance(found, Publication)), key=lambda found: found.id)
+
+
+def is_publishable(found: object) -> bool:
+    """Whether a relation is a lasting table of a user."""
+    return (
+        isinstance(found, Table)
+        and not (found.temporary_session or found.unlogged or found.query is not None or found.is_view)
+        and found.schema_id not in SYSTEM_SCHEMAS.values()
+    )
+
+
+def sent_columns(table: Table, listed: PublishedTable | None = None) -> list[Column]:
+    """The columns whose values are sent."""
+    wanted = () if listed is None else listed.columns
+    return [
+        column
+        for column in table.columns
+        if not (column.dropped or column.hidden or column.generated) and (not wanted or column.id in wanted)
+    ]
+
+
+def identity_index(table: Table) -> Index | None:
+    """The index by which a subscriber finds a row; None also for REPLICA IDENTITY FULL."""
+    if table.replica_identity == "i":
+        return next((index for index in table.indexes if index.replica_identity), None)
+    keys = (index for index in table.indexes if index.is_primary_key and not index.deferrable)
+    return next(keys, None) if table.replica_identity == "d" else None
+
+
+def identity_names(table: Table) -> set[str]:
+    """The names of the columns by which a subscriber finds a row."""
+    if table.replica_identity == "f":
+        return {column.name for column in table.columns if not (column.dropped or column.hidden)}
+    index = identity_index(table)
+    return set() if index is None else _names(table, tuple(part.column_id for part in index.columns))
+
+
+def published(catalog: CatalogSnapshot, publication: Publication, table: Table) -> Published | None:
+    """How a publication sends a table's changes; None if it does not."""
+    if not is_publishable(table):
+        return None
+    listed = {entry.table: entry for entry in publication.tables}
+    schemas = {entry.schema for entry in publication.schemas}
+    named = [
+        one
+        for one in _lineage(catalog, table)
+        if publication.all_tables or one.id in listed or one.schema_id in schemas
+    ]
+    if not named:
+        return None
+    shown = named[-1] if publication.via_root else table
+    return Published(publication, shown, None if shown.schema_id in schemas else listed.get(shown.id))
+
+
+def tables_of(catalog: CatalogSnapshot, publication: Publication) -> list[Published]:
+    """The tables that a subscriber has to have, each once."""
+    found: dict[int, Published] = {}
+    for table in sorted(catalog.tables(), key=lambda table: table.id):
+        if table.partitioning is None or publication.via_root:
+            one = published(catalog, publication, table)
+            if one is not None:
+                found[one.shown.id] = one
+    return list(found.values())
+
+
+def refusals(catalog: CatalogSnapshot, table: Table) -> dict[str, Refusal]:
+    """The actions on a table that its subscribers could not follow, with the reasons."""
+    found: dict[str, Refusal] = {}
+    for publication in publications(catalog) if table.partitioning is None else ():
+        one = published(catalog, publication, table)
+        for action in ("update", "delete") if one is not None else ():
+            if one is not None and action in publication.actions and (refusal := _refusal(table, one, action)):
+                found.setdefault(action, refusal)
+    return found
+
+
+def _refusal(table: Table, one: Published, action: str) -> Refusal | None:
+    identity, full = identity_names(table), table.replica_identity == "f"
+    what = f'cannot {"update" if action == "update" else "delete from"} table "{table.name}"'
+    if one.listed is not None:
+        if not _names(one.shown, one.listed.condition_columns) <= identity:
+            detail = "Column used in the publication WHERE expression is not part of the replica identity."
+            return Refusal(what, "42P10", detail)
+        if one.listed.columns and (full or not identity <= _names(one.shown, one.listed.columns)):
+            return Refusal(what, "42P10", "Column list used by the publication does not cover the replica identity.")
+    if identity or full:
+        return None
+    doing = "updating" if action == "update" else "deleting from"
+    return Refusal(
+        f"{what} because it does not have a replica identity and publishes {action}s",
+        "55000",
+        hint=f"To enable {doing} the table, set REPLICA IDENTITY using ALTER TABLE.",
+    )
+
+
+def _names(table: Table, attnums: tuple[int, ...]) -> set[str]:
+    return {column.name for column in table.columns if column.id in attnums}
+
+
+def _lineage(catalog: CatalogSnapshot, table: Table | None) -> Iterator[Table]:
+    """A table, and those that it is a partition of, upwards."""
+    while table is not None:
+        yield table
+        table = None if table.bound is None else catalog.table_by_id(table.bound.parent)

@@ -1,0 +1,1 @@
+"""The DDL of publications, and the options that they share with subscriptions."""

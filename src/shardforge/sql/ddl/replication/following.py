@@ -1,0 +1,77 @@
+"""How publications and subscriptions follow the changes of other objects, and which changes they forbid."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.replication.descriptors import Publication, PublishedTable, Subscription
+from shardforge.sql.catalog.replication.publishing import publications, published
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.context import Ddl
+
+
+def naming(ddl: Ddl, table: Table) -> Iterator[tuple[Publication, PublishedTable]]:
+    """The publications that name a table."""
+    for publication in publications(ddl.catalog):
+        yield from ((publication, entry) for entry in publication.tables if entry.table == table.id)
+
+
+def naming_column(ddl: Ddl, table: Table, column: Column) -> list[Publication]:
+    """The publications that have a column in a column list or a row filter."""
+    return [found for found, entry in naming(ddl, table) if column.id in entry.columns + entry.condition_columns]
+
+
+async def unpublish(ddl: Ddl, among: Iterable[Publication], gone: Collection[int]) -> None:
+    """Take tables and schemas out of publications."""
+    for found in among:
+        if any(entry.table in gone for entry in found.tables) or any(entry.schema in gone for entry in found.schemas):
+            locked = await ddl.lock_type(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+            tables = tuple(entry for entry in locked.tables if entry.table not in gone)
+            schemas = tuple(entry for entry in locked.schemas if entry.schema not in gone)
+            with ddl.permitted():
+                await ddl.put(replace(locked, tables=tables, schemas=schemas, version=locked.version + 1))
+
+
+async def retext_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
+    """Write row filters over `old`'s columns as they are over `new`'s."""
+    for found, entry in naming(ddl, new):
+        text = entry.condition and expressions.rewritten(ddl, old, new, entry.condition)
+        if text != entry.condition:
+            tables = tuple(replace(one, condition=text) if one is entry else one for one in found.tables)
+            with ddl.permitted():
+                await ddl.put(replace(found, tables=tables, version=found.version + 1))
+
+
+def check_not_filtered(ddl: Ddl, table: Table, column: Column) -> None:
+    """Raises: 0A000 if a row filter reads a column whose type is to change."""
+    for found, entry in naming(ddl, table):
+        if column.id in entry.condition_columns:
+            detail = f'publication of table {table.name} in publication {found.name} depends on column "{column.name}"'
+            raise QueryError("cannot alter type of a column used by a publication WHERE clause", "0A000", detail=detail)
+
+
+def check_no_slots(objects: Iterable[NamedObject]) -> None:
+    """Raises: 55006 if a subscription would go without its slot, which would fill the source's disk."""
+    for found in objects:
+        if isinstance(found, Subscription) and found.slot is not None:
+            message = f'subscription "{found.name}" has a replication slot at its source'
+            raise QueryError(message, "55006", hint="Use DROP SUBSCRIPTION first.")
+
+
+async def note_refilled(ddl: Ddl) -> None:
+    """Before a commit: mark the published tables that got both a new storage and other rows (`Table.written_epoch`)."""
+    committed, found = ddl.store.current(ddl.catalog.database.name), publications(ddl.catalog)
+    for oid in dict.fromkeys(change.id for change in ddl.catalog.changes) if found else ():
+        before, table = committed.table_by_id(oid), ddl.catalog.table_by_id(oid)
+        if before is None or table is None or before.storage_id == table.storage_id:
+            continue
+        wrote = ddl.store.locks.holds(ddl.ctx.lock_owner, oid, TableLockMode.ROW_EXCLUSIVE)
+        if wrote and any(published(ddl.catalog, publication, table) for publication in found):
+            with ddl.permitted():
+                await ddl.put(replace(table, written_epoch=table.epoch))

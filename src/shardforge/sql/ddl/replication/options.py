@@ -1,0 +1,58 @@
+"""The options in WITH ( ... ) of publications and subscriptions. Source: PostgreSQL 15, commands/define.c."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from shardforge.errors import QueryError
+from shardforge.sql.ddl.context import Node
+from shardforge.sql.ddl.names import strings
+
+
+class Options:
+    """The options of one statement, as texts."""
+
+    def __init__(self, items: Iterable[Node], known: Collection[str], kind: str) -> None:
+        """Raises: 42601 for one that is not known, or comes twice."""
+        self._given: dict[str, str | None] = {}
+        for item in items:
+            name = item["DefElem"]["defname"]
+            if name not in known:
+                raise QueryError(f'unrecognized {kind} parameter: "{name}"', "42601")
+            if name in self._given:
+                position = item["DefElem"].get("location", -1) + 1
+                raise QueryError("conflicting or redundant options", "42601", position=position)
+            self._given[name] = _text(item["DefElem"].get("arg"))
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._given
+
+    def text(self, name: str, default: str = "") -> str:
+        """Raises: 42601 for an option without a value."""
+        found = self._given.get(name, default)
+        if found is None:
+            raise QueryError(f"{name} requires a parameter", "42601")
+        return found
+
+    def flag(self, name: str, *, default: bool) -> bool:
+        """Raises: 42601 for a value that is neither true nor false."""
+        if name not in self._given:
+            return default
+        text = (self._given[name] or "true").lower()
+        if text not in ("true", "on", "1", "false", "off", "0"):
+            raise QueryError(f"{name} requires a Boolean value", "42601")
+        return text in ("true", "on", "1")
+
+
+def _text(value: Node | None) -> str | None:
+    match value:
+        case None:
+            return None
+        case {"TypeName": {"names": names}}:
+            return ".".join(strings(names))
+        case {"Integer": number}:
+            return str(number.get("ival", 0))
+        case {"Boolean": truth}:
+            return "true" if truth.get("boolval") else "false"
+    (constant,) = value.values()
+    return str(constant.get("sval", constant.get("fval", "")))

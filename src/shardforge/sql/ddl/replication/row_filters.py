@@ -1,0 +1,54 @@
+"""What the WHERE of a publication may have. It is evaluated long after the commit, so it depends on the row alone.
+
+Source: PostgreSQL 15, src/backend/commands/publicationcmds.c (check_simple_rowfilter_expr).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.object_names import objects_named
+from shardforge.sql.catalog.typenames import routines_named, type_below
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
+from shardforge.sql.stored.expressions import columns_of
+
+
+def row_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tuple[int, ...]]:
+    """The stored text of a row filter, and the columns that it reads. Raises: 0A000, 42804."""
+    for kind, part in _parts(node):
+        if kind == "SubLink":
+            raise _invalid(
+                "Only columns, constants, built-in operators, built-in data types, built-in collations,"
+                " and immutable built-in functions are allowed."
+            )
+        if kind == "ColumnRef" and part["fields"][-1].get("String", {}).get("sval") in SYSTEM_COLUMNS:
+            raise _invalid("System columns are not allowed.")
+    text, bound = expressions.publication_filter(ddl, table, node)
+    used = columns_of(bound)
+    if any(column.domain for column in table.columns if column.id in used) or any(
+        type_below(getattr(part, "type", 0)) for part in walk.nodes(bound)
+    ):
+        raise _invalid("User-defined types are not allowed.")
+    if routines_named(text) or any(isinstance(part, tree.Call) and part.volatile != "i" for part in walk.nodes(bound)):
+        raise _invalid("User-defined or built-in mutable functions are not allowed.")
+    if objects_named(text):
+        raise _invalid("User-defined collations are not allowed.")
+    return text, tuple(sorted(used))
+
+
+def _parts(node: Any) -> Iterator[tuple[str, Any]]:
+    """The kind and the fields of every node of a parsed expression."""
+    for kind, part in node.items() if isinstance(node, dict) else (("", item) for item in node):
+        if isinstance(part, dict | list):
+            yield kind, part
+            yield from _parts(part)
+
+
+def _invalid(detail: str) -> QueryError:
+    return QueryError("invalid publication WHERE expression", "0A000", detail=detail)

@@ -1,0 +1,188 @@
+"""The commands of a replication connection. Everything else that it sends is SQL.
+
+Source: PostgreSQL 15, chapter 55.4; src/backend/replication/repl_gram.y.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import QueryError, TransactionError, unsupported
+from shardforge.ids import Timestamp
+from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.catalog.passwords import login_key
+from shardforge.sql.catalog.replication.descriptors import Publication
+from shardforge.sql.session.commands.dispatch import check_failed_block, text_columns
+from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.replication.decoder import Decoder
+from shardforge.sql.session.replication.pgoutput import lsn_of, lsn_text
+from shardforge.sql.session.replication.sender import Sender
+from shardforge.sql.session.transaction import shared_snapshots
+from shardforge.sql.types import oids
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.session import Session
+
+_COMMAND: Final = re.compile(
+    r"\s*(IDENTIFY_SYSTEM|(?:CREATE|DROP|READ|ALTER)_REPLICATION_SLOT|START_REPLICATION|BASE_BACKUP|TIMELINE_HISTORY)\b"
+)
+_TOKEN: Final = re.compile(r"""'(?:[^']|'')*+'|"(?:[^"]|"")*+"|[\w/$]++|\S""")
+_POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
+_OLD_OPTIONS: Final = {"EXPORT_SNAPSHOT": "export", "NOEXPORT_SNAPSHOT": "nothing", "USE_SNAPSHOT": "use"}
+_STREAM_OPTIONS: Final = ("proto_version", "publication_names", "binary", "messages", "streaming", "two_phase")
+_VERSION_MAX: Final = 3
+_TEXT_MAX: Final = 100_000
+_IDENTITY: Final = tuple(
+    OutputColumn(ColumnId(-1 - place), name, oids.INT4 if name == "timeline" else oids.TEXT)
+    for place, name in enumerate(("systemid", "timeline", "xlogpos", "dbname"))
+)
+_CREATED: Final = text_columns("slot_name", "consistent_point", "snapshot_name", "output_plugin")
+
+
+def is_command(text: str) -> bool:
+    """Whether a simple query is a replication command."""
+    return _COMMAND.match(text) is not None
+
+
+class _Words:
+    """The tokens of a command that are still to be read."""
+
+    def __init__(self, text: str) -> None:
+        if len(text) > _TEXT_MAX:
+            raise QueryError("the replication command is too long", "54000")
+        self._left = _TOKEN.findall(text.strip().removesuffix(";"))[::-1]
+
+    def take(self, word: str) -> bool:
+        """Pass over a key word, if it comes next."""
+        found = self._left[-1:] == [word]
+        del self._left[len(self._left) - found :]
+        return found
+
+    def value(self) -> str:
+        """The next name or constant. Raises: 42601."""
+        token = self._left.pop() if self._left else ""
+        if len(token) > 1 and token[0] in "'\"":
+            return str(token[1:-1].replace(token[0] * 2, token[0]))
+        if not token[:1].isalnum() and not token.startswith("_"):
+            raise _syntax_error()
+        return str(token.lower())
+
+    def options(self) -> dict[str, str]:
+        """The options in parentheses, if there are any; nothing may follow. Raises: 42601."""
+        found: dict[str, str] = {}
+        more = self.take("(")
+        while more:
+            name = self.value()
+            if name in found:
+                raise QueryError("conflicting or redundant options", "42601")
+            found[name] = "on" if self._left[-1:] in ([","], [")"]) else self.value()
+            more = self.take(",")
+            if not more and not self.take(")"):
+                raise _syntax_error()
+        if self._left:
+            raise _syntax_error()
+        return found
+
+
+def _syntax_error() -> QueryError:
+    return QueryError("syntax error in replication command", "42601")
+
+
+def _is_on(options: dict[str, str], name: str) -> bool:
+    return options.get(name, "off").lower() not in ("off", "false", "0")
+
+
+async def run(session: Session, text: str) -> Outcome | Sender:
+    """Carry out a command; START_REPLICATION gives the stream."""
+    check_failed_block(session, None)
+    if not session.in_block:
+        shared_snapshots.end_exports(session)
+    words = _Words(text)
+    if words.take("IDENTIFY_SYSTEM"):
+        words.options()
+        key = await login_key(session.coordinator, writes=session.past is None)
+        system = int.from_bytes(hashlib.sha256(b"system" + key).digest()[:8]) >> 1
+        row = str(system), 1, lsn_text(await session.coordinator.oracle.next()), session.database
+        return Outcome("IDENTIFY_SYSTEM", _IDENTITY, [row])
+    if words.take("CREATE_REPLICATION_SLOT"):
+        return await _create(session, words)
+    if words.take("DROP_REPLICATION_SLOT"):
+        name, wait = words.value(), words.take("WAIT")
+        words.options()
+        await session.slots.drop(name, wait=wait)
+        return Outcome("DROP_REPLICATION_SLOT")
+    if words.take("START_REPLICATION"):
+        return await _start(session, words)
+    raise unsupported(words.value().upper())
+
+
+def physical() -> QueryError:
+    """The error for whoever wants PostgreSQL's own log."""
+    return unsupported("physical replication", hint="Logical replication connects with replication=database.")
+
+
+async def _create(session: Session, words: _Words) -> Outcome:
+    name, temporary = words.value(), words.take("TEMPORARY")
+    if not words.take("LOGICAL"):
+        raise physical() if words.take("PHYSICAL") else _syntax_error()
+    plugin, snapshot = words.value(), "export"
+    while word := next(filter(words.take, (*_OLD_OPTIONS, "TWO_PHASE")), None):  # no transaction is ever prepared
+        snapshot = _OLD_OPTIONS.get(word, snapshot)
+    options = words.options()
+    snapshot = options.pop("snapshot", snapshot)
+    if options.keys() - {"two_phase"} or snapshot not in _OLD_OPTIONS.values():
+        raise QueryError("unrecognized option or value of CREATE_REPLICATION_SLOT", "22023")
+    if (snapshot == "use") != session.in_block and snapshot != "nothing":
+        where = "must be called inside" if snapshot == "use" else "must not be called inside"
+        raise TransactionError(f"CREATE_REPLICATION_SLOT ... (SNAPSHOT '{snapshot}') {where} a transaction", "25001")
+    if snapshot == "use":
+        shared_snapshots.check_importing(session)
+    position = await session.slots.create(name, plugin, temporary=temporary)
+    if snapshot == "use":
+        await session.transaction().read_at(position)
+    exported = shared_snapshots.export(session, position) if snapshot == "export" else None
+    return Outcome("CREATE_REPLICATION_SLOT", _CREATED, [(name, lsn_text(position), exported, plugin)])
+
+
+async def _start(session: Session, words: _Words) -> Sender:
+    name = words.value() if words.take("SLOT") else ""
+    if not (name and words.take("LOGICAL")):
+        raise physical()
+    asked, options = words.value(), words.options()
+    if not _POSITION.fullmatch(asked):
+        raise _syntax_error()
+    if session.in_block:
+        raise TransactionError("START_REPLICATION cannot run inside a transaction block", "25001")
+    slot = await session.slots.take(name)
+    try:
+        names = _publications(session, options)
+        if lsn_of(asked) > await session.coordinator.oracle.next():
+            raise QueryError(f"position {asked.upper()} is not one of this cluster's past", "22023")
+        since = Timestamp(max(lsn_of(asked), slot.kept))
+        return Sender(
+            session, session.slots, slot, await Decoder.open(session, names, since, binary=_is_on(options, "binary"))
+        )
+    except BaseException:
+        session.slots.give_back(slot)
+        raise
+
+
+def _publications(session: Session, options: dict[str, str]) -> list[str]:
+    """The names of the publications that a stream's options ask for. Raises: 22023, 0A000, 42704."""
+    for name in options.keys() - _STREAM_OPTIONS:
+        raise QueryError(f"unrecognized pgoutput option: {name}", "22023")
+    version = options.get("proto_version", "0")
+    if version not in map(str, range(1, _VERSION_MAX + 1)):
+        raise QueryError(
+            f"client sent proto_version={version} but we only support protocols 1 to {_VERSION_MAX}", "0A000"
+        )
+    listed = re.findall(r'"((?:[^"]|"")*+)"|([^\s,]+)', options.get("publication_names", ""))
+    names = [quoted.replace('""', '"') or plain.lower() for quoted, plain in listed]
+    if not names:
+        raise QueryError("publication_names parameter missing", "22023")
+    for name in names:
+        if session.catalog.objects.named(Publication, 0, name) is None:
+            raise QueryError(f'publication "{name}" does not exist', "42704")
+    return names

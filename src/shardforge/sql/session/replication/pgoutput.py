@@ -1,0 +1,243 @@
+"""The messages of logical replication, written and read. PURE. Times are microseconds since 2000.
+
+Source: PostgreSQL 15, chapters 55.4 (streaming replication) and 55.9 (logical replication message formats).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from shardforge.errors import NetworkError
+
+KEEPALIVE: Final = ord("k")
+STATUS: Final = ord("r")
+BEGIN: Final = ord("B")
+COMMIT: Final = ord("C")
+RELATION: Final = ord("R")
+INSERT: Final = ord("I")
+UPDATE: Final = ord("U")
+DELETE: Final = ord("D")
+TRUNCATE: Final = ord("T")
+OF_ROWS: Final = (INSERT, UPDATE, DELETE)
+DATA_HEADER: Final = 25
+"""The bytes of a data message before the message of pgoutput that it carries."""
+
+_NULL: Final = ord("n")
+_UNCHANGED: Final = ord("u")
+_NEW: Final = ord("N")
+_RESTART_IDENTITY: Final = 2
+_DATA: Final = struct.Struct("!cQQq")
+_KEEPALIVE: Final = struct.Struct("!cQq?")
+_STATUS: Final = struct.Struct("!cQQQq?")
+_BEGIN: Final = struct.Struct("!cQqI")
+_COMMIT: Final = struct.Struct("!cBQQq")
+_TAGGED: Final = struct.Struct("!cI")
+_TYPE: Final = struct.Struct("!Ii")
+
+
+class Unchanged:
+    """A large value that an update has left as it was, and that the source has not sent."""
+
+
+UNCHANGED: Final = Unchanged()
+Values: TypeAlias = list[str | Unchanged | None]
+
+
+class Attribute(NamedTuple):
+    """A column of a published table."""
+
+    name: str
+    identifies: bool
+    type_oid: int
+    typmod: int
+
+
+class Relation(NamedTuple):
+    """A published table. It is described before its first change, and again when it has changed."""
+
+    oid: int
+    schema: str
+    name: str
+    identity: str
+    """pg_class.relreplident."""
+    columns: tuple[Attribute, ...]
+
+
+class RowChange(NamedTuple):
+    """An insert, an update or a delete."""
+
+    kind: int
+    relation: int
+    old: Values | None
+    """The row's identity, unless it is that of `new`."""
+    new: Values | None
+
+
+# ---- the stream ----------------------------------------------------------------------------------
+
+
+def data_header(position: int, now_us: int) -> bytes:
+    """The beginning of a data message."""
+    return _DATA.pack(b"w", position, position, now_us)
+
+
+def read_data_header(message: bytes) -> tuple[int, int]:
+    """The position of a data message, and when it was sent."""
+    _, position, _, sent_us = _DATA.unpack_from(message)
+    return position, sent_us
+
+
+def keepalive(position: int, now_us: int, *, answer: bool) -> bytes:
+    """Says that all up to a position was sent."""
+    return _KEEPALIVE.pack(b"k", position, now_us, answer)
+
+
+def read_keepalive(message: bytes) -> tuple[int, int]:
+    """The position and the time of a keepalive."""
+    _, position, sent_us, _ = _KEEPALIVE.unpack_from(message)
+    return position, sent_us
+
+
+def status(received: int, flushed: int, now_us: int, *, answer: bool) -> bytes:
+    """Says how far the consumer is. `answer` asks for a keepalive."""
+    return _STATUS.pack(b"r", received, flushed, flushed, now_us, answer)
+
+
+def read_status(message: bytes) -> tuple[int, int, int, bool]:
+    """What the consumer has written, flushed and applied, and whether it wants an answer. Raises: 08P01."""
+    if len(message) != _STATUS.size:
+        raise NetworkError("invalid standby status update", "08P01")
+    _, written, flushed, applied, _, answer = _STATUS.unpack(message)
+    return written, flushed, applied, answer
+
+
+def lsn_text(position: int) -> str:
+    """A position as commands and messages have it."""
+    return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"
+
+
+def lsn_of(text: str) -> int:
+    """The position that `lsn_text` has written."""
+    high, _, low = text.partition("/")
+    return int(high, 16) << 32 | int(low, 16)
+
+
+# ---- transactions --------------------------------------------------------------------------------
+
+
+def begin(commit: int, commit_us: int, number: int) -> bytes:
+    """A transaction whose commit is at a position."""
+    return _BEGIN.pack(b"B", commit, commit_us, number)
+
+
+def read_begin(message: bytes) -> int:
+    """The position of the transaction's commit."""
+    position: int = _BEGIN.unpack_from(message, DATA_HEADER)[1]
+    return position
+
+
+def commit(position: int, end: int, commit_us: int) -> bytes:
+    """The end of a transaction."""
+    return _COMMIT.pack(b"C", 0, position, end, commit_us)
+
+
+def read_commit(message: bytes) -> tuple[int, int]:
+    """The position behind the transaction, and the time of its commit."""
+    _, _, _, end, commit_us = _COMMIT.unpack_from(message, DATA_HEADER)
+    return end, commit_us
+
+
+# ---- tables and rows -----------------------------------------------------------------------------
+
+
+def relation(table: Relation, encode: Callable[[str], bytes]) -> bytes:
+    """The description of a table."""
+    names = encode(f"{table.schema}\0{table.name}\0{table.identity}")
+    columns = [
+        bytes([one.identifies]) + encode(f"{one.name}\0") + _TYPE.pack(one.type_oid, one.typmod)
+        for one in table.columns
+    ]
+    return _TAGGED.pack(b"R", table.oid) + names + len(columns).to_bytes(2, "big") + b"".join(columns)
+
+
+def read_relation(message: bytes) -> Relation:
+    """The description of a table."""
+    schema, at = _name(message, DATA_HEADER + 5)
+    name, at = _name(message, at)
+    identity, count, columns = chr(message[at]), int.from_bytes(message[at + 1 : at + 3], "big"), []
+    at += 3
+    for _ in range(count):
+        identifies = bool(message[at] & 1)
+        column, at = _name(message, at + 1)
+        columns.append(Attribute(column, identifies, *_TYPE.unpack_from(message, at)))
+        at += _TYPE.size
+    return Relation(
+        _TAGGED.unpack_from(message, DATA_HEADER)[1], schema or "pg_catalog", name, identity, tuple(columns)
+    )
+
+
+def _name(message: bytes, at: int) -> tuple[str, int]:
+    end = message.index(0, at)
+    return message[at:end].decode(), end + 1
+
+
+def change_header(kind: bytes, oid: int) -> bytes:
+    """The beginning of an insert, an update or a delete. Rows follow, each behind `N`, `K` or `O`."""
+    return _TAGGED.pack(kind, oid)
+
+
+def row(values: Sequence[bytes | None], form: bytes) -> bytes:
+    """A row whose values are text (`t`) or binary (`b`)."""
+    pieces = [len(values).to_bytes(2, "big")]
+    for value in values:
+        if value is None:
+            pieces.append(b"n")
+        else:
+            pieces += (form, len(value).to_bytes(4, "big"), value)
+    return b"".join(pieces)
+
+
+def read_change(message: bytes) -> RowChange:
+    """An insert, an update or a delete, whose values are text."""
+    kind, at = message[DATA_HEADER], DATA_HEADER + 5
+    oid = _four(message, DATA_HEADER + 1)
+    old: Values | None = None
+    if message[at] != _NEW:
+        old, at = _row(message, at + 1)
+    return RowChange(kind, oid, old, None if kind == DELETE else _row(message, at + 1)[0])
+
+
+def _four(message: bytes, at: int) -> int:
+    return message[at] << 24 | message[at + 1] << 16 | message[at + 2] << 8 | message[at + 3]
+
+
+def _row(message: bytes, at: int) -> tuple[Values, int]:
+    count = message[at] << 8 | message[at + 1]
+    at += 2
+    values: Values = []
+    for _ in range(count):
+        form = message[at]
+        at += 1
+        if form == _NULL:
+            values.append(None)
+        elif form == _UNCHANGED:
+            values.append(UNCHANGED)
+        else:
+            end = at + 4 + _four(message, at)
+            values.append(message[at + 4 : end].decode())
+            at = end
+    return values, at
+
+
+def truncate(oids: Sequence[int]) -> bytes:
+    """A TRUNCATE of several tables."""
+    return struct.pack(f"!cIB{len(oids)}I", b"T", len(oids), 0, *oids)
+
+
+def read_truncate(message: bytes) -> tuple[list[int], bool]:
+    """The tables, and whether their sequences begin again."""
+    count = _four(message, DATA_HEADER + 1)
+    oids = [_four(message, DATA_HEADER + 6 + 4 * place) for place in range(count)]
+    return oids, bool(message[DATA_HEADER + 5] & _RESTART_IDENTITY)

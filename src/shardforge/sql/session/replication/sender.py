@@ -1,0 +1,129 @@
+"""One stream of changes to a consumer, with its keepalives and the consumer's confirmations.
+
+Source: PostgreSQL 15, src/backend/replication/walsender.c.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from typing import Final
+
+from shardforge.errors import DatabaseError, NetworkError
+from shardforge.scheduler.yielding import preemptible
+from shardforge.shard.waiting import Signal
+from shardforge.sql.catalog.replication.slots import Slot
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
+from shardforge.sql.session.replication import pgoutput
+from shardforge.sql.session.replication.decoder import Decoder
+from shardforge.sql.session.replication.slots import SessionSlots
+from shardforge.sql.session.state import SessionState
+
+KEEPALIVE_SECONDS: Final = 1.0
+ANSWER_SECONDS: Final = 0.1
+"""The least time between two keepalives, and between two changes of the slot."""
+IDLE_SECONDS: Final = 5.0
+"""So often the slot follows the time while nothing is sent."""
+SILENCE_SECONDS: Final = 60.0
+"""A consumer that says nothing for so long has gone."""
+_HOT_STANDBY_FEEDBACK: Final = ord("h")
+
+Write = Callable[[list[bytes]], Awaitable[None]]
+
+log = logging.getLogger("shardforge.replication")
+
+
+class Sender:
+    """A stream from a slot that the session has taken. Close it."""
+
+    def __init__(self, session: SessionState, slots: SessionSlots, slot: Slot, decoder: Decoder) -> None:
+        self._session, self._slots, self._slot, self._decoder = session, slots, slot, decoder
+        self._clock = session.instance.clock
+        self._state = session.sending[slot.name]
+        self._state.streams, self._state.sent, self._state.heard_us = True, decoder.position, self._clock.wall_us()
+        self._state.flushed = 0
+        if decoder.position > slot.kept:  # the consumer passes over changes that it has not confirmed
+            decoder.last_commit = decoder.position
+        self._heard_ns = self._stored_ns = self._clock.monotonic_ns()
+        self._asked = Signal()
+        self._writing = asyncio.Lock()
+
+    def hear(self, message: bytes) -> None:
+        """Take a message of the consumer. Raises: 08P01."""
+        state = self._state
+        self._heard_ns, state.heard_us = self._clock.monotonic_ns(), self._clock.wall_us()
+        if message[:1] == bytes([pgoutput.STATUS]):
+            state.written, flushed, state.applied, answer = pgoutput.read_status(message)
+            state.flushed = max(state.flushed, min(flushed, state.sent))
+            if answer or self._has_confirmed:
+                self._asked.send()
+        elif message[:1] != bytes([_HOT_STANDBY_FEEDBACK]):
+            raise NetworkError(f'unexpected message type "{message[:1].decode("latin-1")}"', "08P01")
+
+    async def run(self, write: Write) -> None:
+        """Send until this is cancelled. `write` returns when the consumer can take more. Raises: what ends it."""
+        tasks = [
+            asyncio.create_task(work) for work in (preemptible(self._send(write)), self._attend(write), self._watch())
+        ]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            await next(task for task in tasks if task in done)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _send(self, write: Write) -> None:
+        decoder = self._decoder
+        while True:
+            async with aclosing(decoder.messages()) as batches:
+                async for batch in batches:
+                    async with self._writing:
+                        self._state.sent = decoder.position  # no keepalive can come before the batch any more
+                        await write(batch)
+            self._state.sent = decoder.position
+            await decoder.wait(KEEPALIVE_SECONDS / 2)
+
+    async def _attend(self, write: Write) -> None:
+        """Keepalives go out also during a long scan."""
+        while True:
+            async with self._writing:
+                now_us = self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
+                silent = self._clock.monotonic_ns() - self._heard_ns > SILENCE_SECONDS * 1e9 / 2
+                await write([pgoutput.keepalive(self._state.sent, now_us, answer=silent)])
+            await self._clock.sleep(ANSWER_SECONDS)
+            await self._asked.wait(KEEPALIVE_SECONDS)
+
+    async def _watch(self) -> None:
+        """Store confirmations, and notice a consumer that has gone or a slot that was given up."""
+        while True:
+            await self._clock.sleep(2 * ANSWER_SECONDS)
+            now = self._clock.monotonic_ns()
+            if now - self._heard_ns > SILENCE_SECONDS * 1e9:
+                raise NetworkError("terminating walsender process due to replication timeout", "08006")
+            if self._has_confirmed or now - self._stored_ns > IDLE_SECONDS * 1e9:
+                await self._store()
+
+    @property
+    def _has_confirmed(self) -> bool:
+        """Whether the consumer has confirmed changes that the slot still has."""
+        return self._slot.confirmed < min(self._state.flushed, self._decoder.last_commit)
+
+    async def _store(self) -> None:
+        state, self._stored_ns = self._state, self._clock.monotonic_ns()
+        # Some consumers confirm only changes, and never a keepalive. Their slots must not age while nothing happens.
+        kept = state.sent if state.flushed >= self._decoder.last_commit else state.flushed
+        self._slot = await self._slots.confirm(state.slot, state.flushed, kept)
+
+    async def close(self) -> None:
+        """Store the last confirmation, and give the slot back."""
+        try:
+            if self._state.flushed > self._slot.confirmed:
+                await self._store()
+        except DatabaseError as error:
+            log.info('replication slot "%s" will send some changes again: %s', self._slot.name, error.message)
+        finally:
+            self._decoder.close()
+            self._slots.give_back(self._slot)

@@ -1,0 +1,226 @@
+"""A session's use of replication slots, and the controller's care for them.
+
+A slot's row names the session that has taken it last. Whether that session still has it is asked of its process, so a
+slot is free as soon as its node is lost. If a silent node goes on sending, it stops at its next confirmation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import DatabaseError, QueryError, unsupported
+from shardforge.ids import INFINITY, Timestamp
+from shardforge.keys import prefix_end
+from shardforge.shard.calls import NOTHING
+from shardforge.sql.catalog.replication import slots
+from shardforge.sql.catalog.replication.slots import PLUGIN, SLOTS_MAX, Sending, Slot, all_slots, change_slot
+from shardforge.sql.session.cluster.survey import Question
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction import read_only
+from shardforge.storage import mvcc
+
+LOOK_SECONDS: Final = 5.0
+"""How often the controller looks at the slots, and a session at a slot that it waits for."""
+RETRY_SECONDS: Final = 0.1
+PATIENCE_SECONDS: Final = 1.0
+"""A consumer that has just left may still have its slot."""
+GRACE_SECONDS: Final = 60
+"""While a disk is nearly full, a slot may be only so far behind."""
+
+log = logging.getLogger("shardforge.replication")
+
+
+async def _sending(instance: Instance, _: None) -> list[Sending]:
+    return [one for session in instance.sessions.values() for one in session.sending.values()]
+
+
+SENDING: Final = Question("sending", NOTHING, list[Sending], _sending)
+
+
+async def _is_used(instance: Instance, slot: Slot) -> bool:
+    found = await SENDING.ask_home(instance, slot.user, None) if slot.user else None
+    return any(one.slot == slot.name and one.process_id == slot.user for one in found or ())
+
+
+def _lost(slot: Slot) -> QueryError:
+    message = f'cannot read from logical replication slot "{slot.name}"'
+    hint = "Drop the slot, and copy the tables again."
+    return QueryError(message, "55000", detail=f"This slot has been invalidated because {slot.lost}.", hint=hint)
+
+
+class SessionSlots:
+    """The slots as one session uses them."""
+
+    def __init__(self, session: SessionState) -> None:
+        self._session = session
+
+    async def create(self, name: str, plugin: str, *, temporary: bool) -> Timestamp:
+        """Make a slot, and return its position. Raises: 42710, 53400, 0A000."""
+        session, coordinator = self._session, self._session.coordinator
+        self._check()
+        slots.check_name(name)
+        if plugin != PLUGIN:
+            raise unsupported(f'output plugin "{plugin}"', hint=f"There is only {PLUGIN}.")
+
+        async def made(before: Slot | None) -> Slot:
+            if before is not None and (not before.temporary or await _is_used(session.instance, before)):
+                raise QueryError(f'replication slot "{name}" already exists', "42710")
+            if before is None and len(await all_slots(coordinator)) >= SLOTS_MAX:
+                raise QueryError("all replication slots are in use", "53400", hint="Drop one.")
+            now = await coordinator.oracle.next()
+            session.sending[name] = Sending(name, session.process_id)
+            return Slot(name, session.catalog.database.id, now, now, temporary, session.process_id)
+
+        had = name in session.sending
+        try:
+            await change_slot(coordinator, name, made)
+            position = await coordinator.oracle.next()  # whoever removes something later than this has seen the hold
+            await self.confirm(name, position, position)
+            had = had or temporary
+        finally:
+            if not had:
+                session.sending.pop(name, None)
+        return position
+
+    async def take(self, name: str) -> Slot:
+        """Take a slot of this database, until `give_back`. Raises: 42704, 55006, 55000."""
+        session = self._session
+        self._check()
+
+        async def taken(slot: Slot | None) -> Slot:
+            slot = await self._free(name, slot)
+            if slot.database != session.catalog.database.id:
+                raise QueryError(f'replication slot "{name}" was not created in this database', "55000")
+            if slot.lost:
+                raise _lost(slot)
+            session.sending.setdefault(name, Sending(name, session.process_id))
+            return replace(slot, user=session.process_id)
+
+        had = name in session.sending
+        try:
+            slot = await self._when_free(name, taken, PATIENCE_SECONDS)
+        except BaseException:
+            if not had:
+                session.sending.pop(name, None)
+            raise
+        assert slot is not None, "it is not dropped"
+        return slot
+
+    def give_back(self, slot: Slot) -> None:
+        """Let others have a slot, unless it ends with this session."""
+        if slot.temporary:
+            self._session.sending[slot.name].streams = False
+        else:
+            del self._session.sending[slot.name]
+
+    async def confirm(self, name: str, confirmed: int, kept: int) -> Slot:
+        """Move a slot of this session on; it never goes back. Raises: 55006 if it is another's by now, 55000."""
+
+        async def moved(slot: Slot | None) -> Slot:
+            if slot is None or slot.user != self._session.process_id:
+                raise QueryError(f'replication slot "{name}" was taken by another session', "55006")
+            if slot.lost:
+                raise _lost(slot)
+            return replace(slot, confirmed=max(slot.confirmed, confirmed), kept=max(slot.kept, kept))
+
+        slot = await change_slot(self._session.coordinator, name, moved)
+        assert slot is not None, "it is not dropped"
+        return slot
+
+    async def advance(self, name: str, position: int) -> int:
+        """pg_replication_slot_advance: the position that the slot has afterwards. Raises: 55000 for one behind it."""
+        slot = await self.take(name)
+        try:
+            if position < slot.confirmed:
+                raise QueryError("cannot advance replication slot to a position that it has passed", "55000")
+            position = min(position, await self._session.coordinator.oracle.next())
+            return (await self.confirm(name, position, position)).confirmed
+        finally:
+            self.give_back(slot)
+
+    async def drop(self, name: str, *, wait: bool = False) -> None:
+        """Raises: 42704, and 55006 for a slot that another session has, unless it is to `wait`."""
+        self._check()
+
+        async def dropped(slot: Slot | None) -> None:
+            await self._free(name, slot)
+
+        await self._when_free(name, dropped, float("inf") if wait else PATIENCE_SECONDS)
+        self._session.sending.pop(name, None)
+
+    async def _when_free(self, name: str, decide: slots.Decision, seconds: float) -> Slot | None:
+        while True:
+            try:
+                return await change_slot(self._session.coordinator, name, decide)
+            except QueryError as error:
+                seconds -= RETRY_SECONDS
+                if error.sqlstate != "55006" or seconds < 0:
+                    raise
+            await asyncio.sleep(RETRY_SECONDS)
+
+    async def _free(self, name: str, slot: Slot | None) -> Slot:
+        session = self._session
+        own = slot is not None and slot.user == session.process_id
+        if slot is not None and not own and await _is_used(session.instance, slot):
+            raise QueryError(f'replication slot "{name}" is active for PID {slot.user}', "55006")
+        if slot is None or (slot.temporary and not own):
+            raise QueryError(f'replication slot "{name}" does not exist', "42704")
+        return slot
+
+    def _check(self) -> None:
+        session = self._session
+        if session.access is not None and not session.access.role.replication:
+            raise QueryError("must be superuser or replication role to use replication slots", "42501")
+        if session.past is not None:
+            raise read_only.refusal("a command on a replication slot", session.past.hint)
+
+
+async def keep_slots(instance: Instance) -> None:
+    """At the controller: warn of slots that fall behind, give them up, and drop those that nobody can use."""
+    coordinator, warned = instance.store.coordinator, set[tuple[str, Timestamp]]()
+    while True:
+        await instance.clock.sleep(LOOK_SECONDS)
+        leader = coordinator.router.shard_of(slots.PREFIX).leader
+        try:  # a transaction would draw timestamps in an idle cluster
+            rows = (
+                []
+                if leader is None
+                else mvcc.scan(leader.replica.engine, slots.PREFIX, prefix_end(slots.PREFIX), INFINITY)
+            )
+            found = [slots.decode_slot(value) for _, _, value in rows]
+            limit = instance.config.replication.slot_keep_sec
+            behind = {(slot.name, slot.kept) for slot in found if not slot.lost and _age(instance, slot) > limit / 2}
+            for name, _ in sorted(behind - warned):
+                log.warning('replication slot "%s" is %d s behind, and is given up at %d s', name, limit // 2, limit)
+            warned = behind
+            for slot in found:
+                if await _judged(instance, slot) != slot:
+                    left = await change_slot(coordinator, slot.name, partial(_judged, instance))
+                    if left is not None and left.lost:
+                        log.warning('replication slot "%s" is given up because %s', left.name, left.lost)
+        except DatabaseError as error:
+            log.debug("the slots stay as they are for now: %s", error)
+
+
+def _age(instance: Instance, slot: Slot) -> float:
+    return (instance.clock.wall_us() - slot.kept) / 1e6
+
+
+async def _judged(instance: Instance, slot: Slot | None) -> Slot | None:
+    """What is to become of a slot."""
+    if slot is None or (slot.temporary and not await _is_used(instance, slot)):
+        return None
+    if instance.catalog.snapshot_of(slot.database) is None:
+        await instance.catalog.catch_up()
+        return None if instance.catalog.snapshot_of(slot.database) is None else slot
+    if not slot.lost and _age(instance, slot) > instance.config.replication.slot_keep_sec:
+        return replace(slot, lost="it was behind for longer than replication.slot_keep_sec")
+    if not slot.lost and instance.store.coordinator.oracle.horizon.lacks_space and _age(instance, slot) > GRACE_SECONDS:
+        return replace(slot, lost="it was behind while a disk was nearly full")
+    return slot

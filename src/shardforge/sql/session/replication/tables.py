@@ -1,0 +1,186 @@
+"""The messages for the rows of published tables, and their order within a transaction.
+
+A feed has the net change of each row, and not the order of the statements. A subscriber checks unique keys row by row,
+so a value must be given up before another row takes it. Hence deletes come first and inserts last, and an update that
+gives up a value that an update takes is sent as a delete and a later insert.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from shardforge.errors import unsupported
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.replication.publishing import Published, identity_names, sent_columns
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.execute import ExecContext
+from shardforge.sql.execute.dml.rowwriter import RowWriter
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.plan.changes import ChangePlanner
+from shardforge.sql.session.replication import pgoutput
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.stored.expressions import bind_stored
+from shardforge.sql.types.encodings import encode
+from shardforge.sql.types.registry import output_function, send_function
+
+Row: TypeAlias = tuple[Any, ...]
+Send: TypeAlias = Callable[["SentTable", bytes], None]
+Pass: TypeAlias = Callable[["SentTable", bytes | None, bytes | None], None]
+
+TAKEN_MAX: Final = 200_000
+"""If the updates of a transaction take more unique values, each value counts as taken."""
+
+
+class Format(NamedTuple):
+    """How values are written."""
+
+    settings: Settings
+    binary: bool
+    context: ExecContext
+
+
+class SentTable:
+    """One table's rows as messages."""
+
+    def __init__(self, catalog: CatalogSnapshot, table: Table, by: Sequence[Published], form: Format) -> None:
+        """`by`: the publications that have the table. Raises: 0A000 if their column lists differ."""
+        shown = next((one.shown for one in by if one.shown is not table), table)
+        by = [one for one in by if one.shown is shown]
+        columns = sent_columns(shown, by[0].listed)
+        if any(sent_columns(shown, one.listed) != columns for one in by):
+            raise unsupported(f'different column lists for table "{shown.name}" in different publications')
+        self.table, self.oid = table, shown.id
+        self.actions = {action for one in by for action in one.publication.actions}
+        change = ChangePlanner(catalog).of_table(table)
+        writer = RowWriter(table, change.index_expressions, change.index_predicates)
+        self.decode = writer.decode
+        self.unique = [index for index in writer.indexes if index.index.unique]
+        places = {column.name: writer.position[column.id] for column in table.columns if not column.dropped}
+        identity = identity_names(table)
+        self.identified = bool(identity)
+        self._context, self._form = form.context, b"b" if form.binary else b"t"
+        self._fields = [(places[column.name], _writer(column.type_oid, form)) for column in columns]
+        self._keys = [column.name in identity for column in columns]
+        self._full = table.replica_identity == "f"
+        layout = {ColumnId(column.id): places[column.name] for column in shown.columns if column.name in places}
+        self._filters: dict[str, list[Callable[[Row, Any], Any]]] = {}
+        for action in self.actions:
+            texts = [one.listed and one.listed.condition for one in by if action in one.publication.actions]
+            if all(texts):
+                self._filters[action] = [compile_expression(bind_stored(shown, text), layout) for text in texts if text]
+        described = tuple(
+            pgoutput.Attribute(one.name, key, one.domain or one.type_oid, -1 if one.domain else one.typmod)
+            for one, key in zip(columns, self._keys, strict=True)
+        )
+        relation = pgoutput.Relation(shown.id, *catalog.qualified_name(shown), table.replica_identity, described)
+        self.description = pgoutput.relation(relation, lambda text: encode(text, form.settings.client_encoding))
+
+    def passes(self, action: str, row: Row | None) -> bool:
+        """Whether a row is there and passes the row filters."""
+        filters = self._filters.get(action)
+        return row is not None and (filters is None or any(passes(row, self._context) for passes in filters))
+
+    def unique_keys(self, row: Row) -> set[bytes]:
+        """The row's keys in the unique indexes, but for the primary one."""
+        return {entry.key for index in self.unique for entry in index.entries(row, self._context) if entry.unique}
+
+    def insert(self, row: Row) -> bytes:
+        """The message for a new row."""
+        return pgoutput.change_header(b"I", self.oid) + b"N" + pgoutput.row(self._values(row), self._form)
+
+    def update(self, old: Row, new: Row) -> bytes:
+        """The message for a changed row. It has the old identity if that is the whole row, or has changed."""
+        moved = self._full or any(
+            key and old[at] != new[at] for key, (at, _) in zip(self._keys, self._fields, strict=True)
+        )
+        before = self._identity(old) if moved else b""
+        return pgoutput.change_header(b"U", self.oid) + before + b"N" + pgoutput.row(self._values(new), self._form)
+
+    def delete(self, row: Row) -> bytes:
+        """The message for a row that has gone."""
+        return pgoutput.change_header(b"D", self.oid) + self._identity(row)
+
+    def _values(self, row: Row) -> list[bytes | None]:
+        return [None if row[at] is None else write(row[at]) for at, write in self._fields]
+
+    def _identity(self, row: Row) -> bytes:
+        fields = zip(self._keys, self._fields, strict=True)
+        values = [write(row[at]) if key and row[at] is not None else None for key, (at, write) in fields]
+        return (b"O" if self._full else b"K") + pgoutput.row(values, self._form)
+
+
+def _writer(type_oid: int, form: Format) -> Callable[[Any], bytes]:
+    if form.binary:
+        return send_function(type_oid, form.settings)
+    output, encoding = output_function(type_oid, form.settings), form.settings.client_encoding
+    return lambda value: encode(output(value), encoding)
+
+
+class Order:
+    """Sends the changes of one transaction. Give each of `passes` all of them, as (table, stored row before, after)."""
+
+    def __init__(self, send: Send) -> None:
+        self._send = send
+        self._taken: set[bytes] | None = set()
+        """The unique keys that updates take; None: too many to be kept."""
+        self._moves = self._inserts = False
+
+    def passes(self) -> Iterator[Pass]:
+        """One pass is enough unless tables have unique indexes beside their primary keys."""
+        yield self._first
+        if self._moves:
+            yield self._give_up
+            yield self._move
+        if self._inserts:
+            yield self._insert
+
+    def _first(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+        old, new = _visible(table, before, after)
+        if new is None:
+            if old is not None:
+                self._send(table, table.delete(old))
+        elif old is None:
+            if table.unique:
+                self._inserts = True
+            else:
+                self._send(table, table.insert(new))
+        elif not table.unique or table.unique_keys(old) == (keys := table.unique_keys(new)):
+            self._send(table, table.update(old, new))
+        else:
+            self._moves = True
+            if self._taken is not None:
+                self._taken |= keys - table.unique_keys(old)
+                self._taken = None if len(self._taken) > TAKEN_MAX else self._taken
+
+    def _give_up(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+        if (moved := self._moved(table, before, after)) and moved[2]:
+            self._send(table, table.delete(moved[0]))
+
+    def _move(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+        if moved := self._moved(table, before, after):
+            old, new, apart = moved
+            self._send(table, table.insert(new) if apart else table.update(old, new))
+
+    def _moved(self, table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row, Row, bool] | None:
+        """Of an update that changes unique keys: both rows, and whether it goes as a delete and an insert."""
+        old, new = _visible(table, before, after) if table.unique else (None, None)
+        if old is None or new is None or (had := table.unique_keys(old)) == (has := table.unique_keys(new)):
+            return None
+        wanted = bool(had - has) and (self._taken is None or not self._taken.isdisjoint(had - has))
+        return old, new, wanted and table.actions >= {"insert", "delete"}
+
+    def _insert(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+        old, new = _visible(table, before, after) if table.unique else (None, None)
+        if old is None and new is not None:
+            self._send(table, table.insert(new))
+
+
+def _visible(table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row | None, Row | None]:
+    """A row before and after, as far as the subscriber has it. An update may move it across the row filter."""
+    action = "insert" if before is None else "delete" if after is None else "update"
+    if action not in table.actions or not (before is None or table.identified):
+        return None, None
+    old, new = (None if stored is None else table.decode(stored) for stored in (before, after))
+    return old if table.passes(action, old) else None, new if table.passes(action, new) else None

@@ -1,0 +1,191 @@
+"""The catalog tables of logical replication: publications, slots and subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.replication.descriptors import ACTIONS, Subscription
+from shardforge.sql.catalog.replication.publishing import publications, sent_columns, tables_of
+from shardforge.sql.catalog.replication.slots import PLUGIN
+from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US
+from shardforge.sql.stored.definitions import Definitions
+from shardforge.sql.types.values import Array, Interval
+from shardforge.sql.virtual.base import Record, reader_of, rows_of
+from shardforge.sql.virtual.indexes import vector
+
+_HEARD_US: Final = 3_000_000
+"""A worker at rest asks its source for a sign of life each second."""
+
+
+@rows_of("pg_publication")
+def pg_publication(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each publication."""
+    for found in publications(ctx.snapshot):
+        yield {
+            "oid": found.id,
+            "pubname": found.name,
+            "pubowner": found.owner,
+            "puballtables": found.all_tables,
+            "pubviaroot": found.via_root,
+            **{f"pub{action}": action in found.actions for action in ACTIONS},
+        }
+
+
+@rows_of("pg_publication_rel")
+def pg_publication_rel(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each table that a publication names."""
+    for found in publications(ctx.snapshot):
+        for entry in found.tables:
+            yield {
+                "oid": entry.oid,
+                "prpubid": found.id,
+                "prrelid": entry.table,
+                "prqual": entry.condition,
+                "prattrs": vector(list(entry.columns)) if entry.columns else None,
+            }
+
+
+@rows_of("pg_publication_namespace")
+def pg_publication_namespace(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each schema that a publication names."""
+    for found in publications(ctx.snapshot):
+        yield from ({"oid": entry.oid, "pnpubid": found.id, "pnnspid": entry.schema} for entry in found.schemas)
+
+
+@rows_of("pg_publication_tables")
+def pg_publication_tables(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each table that a subscriber of a publication has to have."""
+    shown = Definitions(reader_of(ctx))
+    for found in publications(ctx.snapshot):
+        for _, table, listed in tables_of(ctx.snapshot, found):
+            yield {
+                "pubname": found.name,
+                "schemaname": ctx.snapshot.qualified_name(table)[0],
+                "tablename": table.name,
+                "attnames": Array(tuple(column.name for column in sent_columns(table, listed))),
+                "rowfilter": listed and listed.condition and shown.expression(table, listed.condition, pretty=False),
+            }
+
+
+# ---- slots ---------------------------------------------------------------------------------------
+
+
+@rows_of("pg_replication_slots")
+def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each slot. Positions count microseconds, and so does `safe_wal_size`."""
+    users = {one.slot: one.process_id for one in ctx.sending()}
+    databases = {database.id: database.name for database in ctx.snapshot.databases()}
+    limit = ctx.live.now.replication.slot_keep_sec * 1_000_000
+    for slot in ctx.slots():
+        left = limit - max(ctx.statement_us + UNIX_EPOCH_TO_2000_US - slot.kept, 0)
+        if slot.name in users or not slot.temporary:
+            yield {
+                "slot_name": slot.name,
+                "plugin": PLUGIN,
+                "slot_type": "logical",
+                "datoid": slot.database,
+                "database": databases.get(slot.database),
+                "temporary": slot.temporary,
+                "active": slot.name in users,
+                "active_pid": users.get(slot.name),
+                "restart_lsn": None if slot.lost else slot.confirmed,
+                "confirmed_flush_lsn": slot.confirmed,
+                "wal_status": "lost" if slot.lost else "reserved" if left > limit // 2 else "unreserved",
+                "safe_wal_size": None if slot.lost else left,
+                "two_phase": False,
+            }
+
+
+@rows_of("pg_stat_replication")
+def pg_stat_replication(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each session that sends changes."""
+    senders = {one.process_id: one for one in ctx.sending() if one.streams}
+    for session in ctx.activity() if senders else ():
+        if (one := senders.get(session.pid)) is None:
+            continue
+        role = ctx.snapshot.role_named(session.user)
+        known = {"pid": session.pid, "usesysid": role and role.id, "usename": session.user}
+        known["application_name"] = session.application_name
+        if session.state is None:  # the user may not watch it
+            yield known
+            continue
+        yield known | {
+            "client_port": session.client_port,
+            "backend_start": session.backend_start,
+            "state": "streaming",
+            "sent_lsn": one.sent,
+            "write_lsn": one.written or None,
+            "flush_lsn": one.flushed or None,
+            "replay_lsn": one.applied or None,
+            "sync_priority": 0,
+            "sync_state": "async",
+            "reply_time": one.heard_us - UNIX_EPOCH_TO_2000_US,
+        }
+
+
+# ---- subscriptions -------------------------------------------------------------------------------
+
+
+def _subscriptions(ctx: VirtualContext) -> list[Subscription]:
+    return sorted((one for one in ctx.snapshot.objects if isinstance(one, Subscription)), key=lambda one: one.id)
+
+
+@rows_of("pg_subscription")
+def pg_subscription(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each subscription of this database. Only superusers see the source, and nobody its password."""
+    for found in _subscriptions(ctx):
+        yield {
+            "oid": found.id,
+            "subdbid": ctx.snapshot.database.id,
+            "subskiplsn": found.skip if found.skip and found.skip >= ctx.applied(found.id).position else 0,
+            "subname": found.name,
+            "subowner": found.owner,
+            "subenabled": found.enabled,
+            "subbinary": found.binary,
+            "substream": found.streaming,
+            "subtwophasestate": "d",
+            "subdisableonerr": found.disable_on_error,
+            "subconninfo": found.shown_connection if ctx.access is None else "",
+            "subslotname": found.slot,
+            "subsynccommit": found.synchronous_commit,
+            "subpublications": Array(found.publications),
+        }
+
+
+@rows_of("pg_subscription_rel")
+def pg_subscription_rel(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each table of a subscription: 'i' to be copied, 'd' being copied, 'r' ready."""
+    copying = {(one.subscription, table) for one in ctx.receiving() for table in one.copying}
+    for found in _subscriptions(ctx):
+        for table, copied in ctx.subscribed(found.id).items():
+            if ctx.snapshot.table_by_id(table) is not None:
+                state = "r" if copied is not None else "d" if (found.id, table) in copying else "i"
+                yield {"srsubid": found.id, "srrelid": table, "srsubstate": state, "srsublsn": copied or None}
+
+
+@rows_of("pg_stat_subscription")
+def pg_stat_subscription(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each subscription, with two columns that PostgreSQL lacks: `lag` and `last_error`."""
+    workers = {one.subscription: one for one in ctx.receiving()}
+    for found in _subscriptions(ctx):
+        known: Record = {"subid": found.id, "subname": found.name}
+        known["last_error"] = ctx.applied(found.id).error if ctx.access is None else None  # it may quote a row
+        if (one := workers.get(found.id)) is None:
+            yield known
+            continue
+        behind = (
+            0
+            if one.at_rest and ctx.statement_us - one.received_us < _HEARD_US
+            else max(ctx.statement_us - one.applied_us, 0)
+        )
+        yield known | {
+            "pid": one.process_id,
+            "received_lsn": one.received or None,
+            "last_msg_send_time": one.sent_us or None,
+            "last_msg_receipt_time": one.received_us or None,
+            "latest_end_lsn": one.applied or None,
+            "latest_end_time": one.applied_us or None,
+            "lag": Interval(0, 0, behind) if one.applied_us else None,
+        }
