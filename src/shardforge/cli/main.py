@@ -17,6 +17,7 @@ from shardforge import __version__
 from shardforge.cli import backup, certificates, cluster, shard
 from shardforge.cli.demo import demo
 from shardforge.cli.imports import import_files
+from shardforge.cli.migrate import migrate
 from shardforge.cli.output import fail
 from shardforge.cli.recover import recover
 from shardforge.cli.remote import Remote, with_remote
@@ -114,6 +115,7 @@ def _serve(settings: Config, source: Callable[[], Config]) -> None:
 app.command()(demo)
 app.command()(backup.restore)
 app.command()(salvage)
+app.command()(migrate)
 app.command("import")(import_files)
 app.command()(recover)
 app.command("sim")(simulate)
