@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from shardforge.errors import DatabaseError, NetworkError, QueryError, Reaction, reaction_to
+from shardforge.errors import DatabaseError, NetworkError, QueryError
 
 Say: TypeAlias = Callable[[str], None]
 
@@ -77,7 +77,7 @@ class Server:
                 cursor = self.connection.execute(text.encode(), parameters)
                 return cursor.fetchall() if cursor.description is not None else []
             except psycopg.Error as error:
-                lasting = error.sqlstate and reaction_to(error.sqlstate) in (Reaction.FIX_STATEMENT, Reaction.INTERNAL)
+                lasting = error.sqlstate and not error.sqlstate.startswith(("08", "40", "57P", "25006"))
                 if (lasting and not self.connection.closed) or time.monotonic() > deadline:
                     raise error_of(error, self.side) from None
             time.sleep(RETRY_SECONDS)

@@ -31,12 +31,18 @@ _tokens = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _password = re.compile(r"\s*+(?:create|alter)\s++(?:role|user|group)\b.*?\bpassword\b", re.IGNORECASE | re.DOTALL)
+_secret = re.compile(r"password|subscription", re.IGNORECASE)
 
 
 def _shown(token: re.Match[str]) -> str:
     if token["kept"]:
         return token[0]
     return "" if token["comment"] else "?"
+
+
+def logged_message(message: str, statement: str) -> str:
+    """An error's message, without the piece of a statement that it quotes if that may be a password."""
+    return message.partition(" at or near ")[0] if _secret.search(statement, 0, SHOWN_MAX) else message
 
 
 def redacted(text: str) -> str:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from shardforge.errors import DatabaseError, Reaction
 from shardforge.ports import Clock
-from shardforge.server.redaction import redacted
+from shardforge.server.redaction import logged_message, redacted
 from shardforge.server.statement_texts import counted_as
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -77,7 +77,7 @@ class StatementLog:
         severe, origin = error.reaction is Reaction.INTERNAL, getattr(who, "origin", None)
         error_log.log(
             logging.ERROR if severe else logging.WARNING,
-            str(error),
+            logged_message(str(error), getattr(who, "query", "")),
             exc_info=error if severe else None,
             extra={
                 "fields": {

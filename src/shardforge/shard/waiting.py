@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Collection, Coroutine
 from typing import Any, TypeVar
 
 from shardforge.errors import DatabaseError
@@ -25,6 +25,16 @@ async def ended(task: asyncio.Task[Any], seconds: float | None) -> None:
     end = Signal()
     task.add_done_callback(end.send)
     await end.wait(seconds)
+
+
+async def cancel_all(tasks: Collection[asyncio.Task[Any]]) -> None:
+    """End tasks, and drop their errors. A commit may swallow a cancellation, so it is repeated each second."""
+    while left := [task for task in tasks if not task.done()]:
+        for task in left:
+            task.cancel()
+        await asyncio.wait(left, timeout=1)
+    for task in tasks:
+        _ = task.cancelled() or task.exception()
 
 
 class Signal:

@@ -13,7 +13,7 @@ from typing import Final
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.scheduler.yielding import preemptible
-from shardforge.shard.waiting import Signal
+from shardforge.shard.waiting import Signal, cancel_all
 from shardforge.sql.catalog.replication.slots import Slot
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication import pgoutput
@@ -71,9 +71,7 @@ class Sender:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             await next(task for task in tasks if task in done)
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_all(tasks)
 
     async def _send(self, write: Write) -> None:
         decoder = self._decoder

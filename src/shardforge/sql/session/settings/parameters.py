@@ -306,6 +306,7 @@ _TABLE = [
     Parameter("transaction_timeout", "0", _no_timeout),
     Parameter("transform_null_equals", "off", _only_off),
     Parameter("wal_level", "logical", _any, read_only=True),
+    Parameter("data_directory_mode", "0700", _any, read_only=True),  # pg_recvlogical asks for it
     Parameter("max_replication_slots", str(SLOTS_MAX), _any, read_only=True),
     Parameter("max_wal_senders", str(SLOTS_MAX), _any, read_only=True),
     _like_postgresql("work_mem", "4MB"),

@@ -69,7 +69,7 @@ class Applier:
         """Apply until an error. Raises: 08006 when the source ends the stream or falls silent."""
         session, upstream = self._session, self._source.upstream
         self._stored = await self._lock_position()  # a commit of the last worker may still be under way
-        await session.commit()
+        await session.commit(midway=True)
         self._state.applied = self._state.received = self._stored.position
         await self._source.start(self._stored.position)
         while True:
@@ -216,7 +216,7 @@ class Applier:
         await self._flush()
         state, applied = self._state, positions.Applied(max(self._ended[0], self._stored.position))
         self._session.transaction().put(self._key, positions.encode(applied))
-        await self._session.commit()
+        await self._session.commit(midway=True)
         self._session.state = "idle"
         self._stored, self._opened_ns, self._flushed = applied, 0, False
         state.applied, state.applied_us = max(state.applied, applied.position), self._ended[1] or state.applied_us

@@ -15,6 +15,7 @@ from typing import Final
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import preemptible
+from shardforge.shard.waiting import cancel_all
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.replication import positions
@@ -51,9 +52,7 @@ class FirstCopy:
             try:
                 await asyncio.gather(*tasks)
             finally:
-                for task in tasks:
-                    task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
+                await cancel_all(tasks)
 
     async def _copy_some(self, source: Source, tables: list[Table], position: int) -> None:
         while tables:
@@ -84,7 +83,7 @@ class FirstCopy:
         assert copy is not None, "rows come in"
         await source.upstream.rows(copied.statement)
         await followed_by(_pass_on(source, copy), copy.close)
-        await session.commit()
+        await session.commit(midway=True)
 
 
 async def _pass_on(source: Source, copy: CopyIn) -> None:

@@ -13,9 +13,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.errors import DatabaseError, NetworkError, Reaction, internal_error
+from shardforge.errors import DatabaseError, NetworkError, internal_error
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import preemptible
+from shardforge.shard.waiting import cancel_all
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.replication import positions
 from shardforge.sql.catalog.replication.descriptors import Subscription
@@ -32,6 +33,8 @@ from shardforge.txn.internal import transact
 
 RETRY_SECONDS: Final = (0.25, 5.0)
 """The first pause after an error, and the longest."""
+_PASSING: Final = ("08", "40", "53", "55P03", "57")
+"""The errors that have nothing to do with the changes."""
 _SETTINGS: Final = {
     "session_replication_role": "replica",
     "search_path": "pg_catalog",
@@ -62,20 +65,14 @@ async def run_subscriptions(instance: Instance) -> None:
                 for found in catalog.current(database.name).objects
                 if isinstance(found, Subscription) and found.enabled
             ]
-            await _stop([workers.pop(old) for old in list(workers) if old not in wanted])
+            await cancel_all([workers.pop(old) for old in list(workers) if old not in wanted])
             for one in wanted:
                 if one not in workers:
                     workers[one] = asyncio.create_task(preemptible(Worker(instance, *one).run()), name="subscription")
             await changed.wait()
     finally:
         catalog.listeners.remove(listen)
-        await _stop(list(workers.values()))
-
-
-async def _stop(tasks: list[asyncio.Task[None]]) -> None:
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(list(workers.values()))
 
 
 class Worker:
@@ -94,7 +91,8 @@ class Worker:
             state = positions.Receiving(self._subscription.id)
             failure = await self._attempt(state)
             try:
-                await self._failed(failure)
+                if await self._failed(failure):
+                    return
             except DatabaseError as error:
                 log.debug("the error of a subscription could not be stored: %s", error)
             pause = RETRY_SECONDS[0] if state.applied_us else min(2 * pause, RETRY_SECONDS[1])
@@ -138,7 +136,7 @@ class Worker:
         with closing(await Source.connect(instance, subscription)) as source:
             applier = self._step = Applier(session, subscription, source, copied, self._careful_until)
             reports = asyncio.create_task(self._report(applier))
-            await followed_by(applier.run(), lambda: _stop([reports]))
+            await followed_by(applier.run(), lambda: cancel_all([reports]))
 
     async def _report(self, applier: Applier) -> None:
         """The source hears from the worker also while that waits for a lock."""
@@ -146,16 +144,16 @@ class Worker:
             await self._instance.clock.sleep(STATUS_SECONDS)
             applier.report(answer=True)
 
-    async def _failed(self, error: DatabaseError) -> None:
-        """Begin again carefully, or tell of the error, and stop if it is a conflict."""
+    async def _failed(self, error: DatabaseError) -> bool:
+        """Begin again carefully, or tell of the error. True: it was a conflict, and the subscription is disabled."""
         step, subscription = self._step, self._subscription
-        passing = error.reaction not in (Reaction.FIX_STATEMENT, Reaction.INTERNAL) or isinstance(error, NetworkError)
+        passing = error.sqlstate.startswith(_PASSING) or isinstance(error, NetworkError)
         if isinstance(step, Applier) and not passing and step.transaction > self._careful_until:
             self._careful_until = step.transaction
-            return
-        if passing and not isinstance(error, NetworkError):
+            return False
+        if error.sqlstate.startswith(("40", "57")) and not isinstance(error, NetworkError):
             log.info('subscription "%s" begins again: %s', subscription.name, error.message)
-            return
+            return False
         stops = error.sqlstate.startswith("23") or (subscription.disable_on_error and not passing)
         text = self._explained(error, stops=stops)
         if text != self._told:
@@ -172,6 +170,7 @@ class Worker:
         if stops:
             session = self._session()
             await followed_by(session.execute(f"ALTER SUBSCRIPTION {self._name} DISABLE"), session.close)
+        return stops
 
     @property
     def _name(self) -> str:

@@ -1,0 +1,1 @@
+"""Logical replication with real PostgreSQL servers and their clients."""

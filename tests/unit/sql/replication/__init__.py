@@ -1,0 +1,1 @@
+"""Logical replication between two databases of one cluster, over real connections."""

@@ -1,0 +1,146 @@
+"""What is published arrives at a subscriber, whatever a transaction does."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from shardforge.sql.session.replication import decoder, tables
+from shardforge.sql.session.subscriptions import applier
+from tests.unit.sql.replication.mirrors import mirror, rows
+
+
+async def test_every_replica_identity_and_layout_follows_random_transactions():
+    chance = random.Random(7)
+    shapes = {
+        "keyed": "(a int PRIMARY KEY, b int, c json)",
+        "hashed": "(a int PRIMARY KEY, b int, c json) WITH (sharding = 'hash')",
+        "colocated": "(a int PRIMARY KEY, b int, c json) WITH (shard_key = 'a')",
+        "indexed": "(a int NOT NULL UNIQUE, b int, c json);"
+        "ALTER TABLE indexed REPLICA IDENTITY USING INDEX indexed_a_key",
+        "whole": "(a int, b int, c json); ALTER TABLE whole REPLICA IDENTITY FULL",
+        "both_ways": "(a int PRIMARY KEY, b int, c json); ALTER TABLE both_ways REPLICA IDENTITY FULL",
+        "parted": "(a int PRIMARY KEY, b int, c json) PARTITION BY RANGE (a);"
+        "CREATE TABLE low PARTITION OF parted FOR VALUES FROM (0) TO (10);"
+        "CREATE TABLE high PARTITION OF parted DEFAULT",
+    }
+    async with mirror() as both:
+        for name, shape in shapes.items():
+            await both.at_both(f"CREATE TABLE {name} {shape}")
+            await both.source.execute(f"INSERT INTO {name} SELECT g, 0 FROM generate_series(0, 20, 3) g")
+        await both.subscribe()
+        for _ in range(25):
+            statements = []
+            for name in chance.choices(list(shapes), k=12):
+                a, other = chance.sample(range(20), 2)
+                statements += chance.choice(
+                    [
+                        [f"""INSERT INTO {name} VALUES ({a}, NULL, '{{"é": "\\n"}}') ON CONFLICT DO NOTHING"""],
+                        [f"UPDATE {name} SET b = {other} WHERE a % 4 = {a % 4}"],
+                        [f"DELETE FROM {name} WHERE a = {a}"],
+                        [f"DELETE FROM {name} WHERE a = {other}", f"UPDATE {name} SET a = {other} WHERE a = {a}"],
+                    ]
+                )
+            await both.source.execute(";".join(statements))
+        await both.same(*shapes)
+
+
+@pytest.mark.parametrize("count", [3, 700])
+async def test_a_unique_value_is_given_up_before_another_row_takes_it(monkeypatch, count):
+    monkeypatch.setattr(tables, "TAKEN_MAX", 100)
+    async with mirror() as both:
+        await both.at_both("CREATE TABLE t (id int PRIMARY KEY, name text); CREATE UNIQUE INDEX ON t (lower(name))")
+        # A trigger makes the subscriber apply each change alone, as PostgreSQL does.
+        await both.copy.execute(
+            "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';"
+            "CREATE TRIGGER f AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION f();"
+            "ALTER TABLE t ENABLE REPLICA TRIGGER f"
+        )
+        await both.source.execute(f"INSERT INTO t SELECT g, 'n' || g FROM generate_series(1, {count}) g")
+        await both.subscribe()
+        await both.source.execute(f"UPDATE t SET name = NULL; UPDATE t SET name = 'N' || id % {count} + 1")
+        await both.source.execute("DELETE FROM t WHERE name = 'N1'; INSERT INTO t VALUES (-1, 'n1')")
+        await both.source.execute("UPDATE t SET name = 'free' WHERE id = 1; INSERT INTO t VALUES (-2, 'n2')")
+        await both.same("t")
+
+
+async def test_a_row_filter_and_a_column_list_hold_for_the_copy_and_for_changes():
+    async with mirror() as both:
+        await both.at_both("CREATE TABLE t (id int PRIMARY KEY, shown text, secret text DEFAULT 'none')")
+        await both.source.execute("INSERT INTO t VALUES (1, 'a', 's'), (11, 'b', 's'), (12, 'c', 's')")
+        await both.subscribe("FOR TABLE t (id, shown) WHERE (id > 10)")
+        assert await rows(both.copy, "t") == ["(11,b,none)", "(12,c,none)"]
+        await both.source.execute("UPDATE t SET id = 13 WHERE id = 1; UPDATE t SET id = 2 WHERE id = 11")
+        await both.at_both("ALTER TABLE t RENAME id TO key")
+        await both.source.execute("INSERT INTO t VALUES (3, 'd'), (14, 'e')")
+        await both.caught_up()
+        assert await rows(both.copy, "t") == ["(12,c,none)", "(13,a,none)", "(14,e,none)"]
+
+
+async def test_partitions_go_out_as_their_root_and_into_other_partitions():
+    async with mirror() as both:
+        await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b text) PARTITION BY LIST (a)")
+        await both.copy.execute("CREATE TABLE rest PARTITION OF t DEFAULT")
+        await both.source.execute(
+            "CREATE TABLE one (b text, a int NOT NULL); ALTER TABLE t ATTACH PARTITION one FOR VALUES IN (1);"
+            "INSERT INTO t VALUES (1, 'x')"
+        )
+        await both.subscribe("FOR TABLE t WITH (publish_via_partition_root)")
+        await both.source.execute("CREATE TABLE two PARTITION OF t FOR VALUES IN (2); UPDATE t SET a = 2")
+        await both.same("t")
+        await both.source.execute("TRUNCATE t; INSERT INTO t VALUES (1, 'y')")
+        await both.same("t")
+
+
+async def test_old_changes_are_read_by_the_definitions_of_their_time():
+    async with mirror() as both:
+        await both.at_both(
+            "CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE TABLE t (a int PRIMARY KEY, b mood, c int)"
+        )
+        await both.at_both("CREATE TABLE child (a int REFERENCES t); CREATE TABLE gone (a int)")
+        await both.subscribe()
+        await both.copy.execute("ALTER SUBSCRIPTION s DISABLE")
+        await both.copy.execute("ALTER TABLE t ADD d int")
+        for text in (
+            "INSERT INTO t VALUES (1, 'sad', 1); INSERT INTO child VALUES (1)",
+            "TRUNCATE t, child; INSERT INTO t VALUES (2, 'sad', 2)",
+            "ALTER TABLE t ADD d int; INSERT INTO t VALUES (3, 'glad', 3, 3)",
+            "ALTER TABLE t ALTER c TYPE bigint",
+            "ALTER TABLE t ALTER d TYPE bigint; UPDATE t SET d = 4 WHERE a = 3",
+            "INSERT INTO gone VALUES (5)",
+            "DROP TABLE gone; ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'; ALTER TABLE t DROP c",
+        ):
+            await both.source.execute(text)
+        await both.copy.execute("ALTER SUBSCRIPTION s ENABLE")
+        await both.caught_up()
+        assert await rows(both.copy, "t") == ["(2,sad,2,)", "(3,glad,3,4)"]
+        assert (await rows(both.copy, "child"), await rows(both.copy, "gone")) == ([], ["(5)"])
+
+
+async def test_transactions_beyond_every_buffer_arrive_whole(monkeypatch):
+    monkeypatch.setattr(decoder, "HINTS_MAX", 200)
+    monkeypatch.setattr(applier, "GATHERED_CHANGES", 300)
+    async with mirror() as both:
+        await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b int UNIQUE); CREATE TABLE loaded (a int, b text)")
+        await both.subscribe()
+        await both.source.execute("INSERT INTO t VALUES (0, 0)")
+        await both.source.execute(
+            "INSERT INTO t SELECT g, g FROM generate_series(1, 2500) g; COMMENT ON TABLE t IS 'x'"
+        )
+        await both.source.execute("UPDATE t SET b = -b")
+        await both.source.copy_records_to_table("loaded", records=[(n, "x" * 1000) for n in range(1500)])
+        await both.same("t", "loaded")
+
+
+async def test_identity_and_generated_columns_are_the_subscribers_own_affair():
+    async with mirror() as both:
+        await both.at_both(
+            "CREATE TABLE t (a int PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY,"
+            " g int GENERATED ALWAYS AS (2 * a) STORED,"
+            """ "Odd name" char(3), bits bit(2), list int[])"""
+        )
+        await both.source.execute("""INSERT INTO t (a, "Odd name", bits, list) VALUES (1, 'x', '10', '{{1},{2}}')""")
+        await both.subscribe()
+        await both.source.execute("UPDATE t SET n = DEFAULT; INSERT INTO t (a) VALUES (2)")
+        await both.same("t")
