@@ -30,7 +30,7 @@ SOURCE: Final = Path("src")
 PACKAGE: Final = "shardforge"
 
 COMPILED: Final = {
-    "": "ids json_texts keys statement_figures telemetry",
+    "": "ids json_texts keys statement_tallies telemetry",
     "adapters": "blocking clock",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
     "scheduler": "keytables sliced slices yielding",

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from shardforge.statement_figures import StatementTable
+from shardforge.statement_tallies import StatementTable
 
 COMPILED: Final = not __file__.endswith(".py")
 """Whether the hot modules, this one among them, run as C extensions (`hatch_build.py`)."""

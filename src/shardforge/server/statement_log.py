@@ -13,7 +13,8 @@ from shardforge.server.statement_texts import counted_as
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
-from shardforge.statement_figures import Identity, Tally
+from shardforge.statement_figures import Identity
+from shardforge.statement_tallies import Tally
 from shardforge.telemetry import Telemetry
 
 _DEFINING: Final = (

@@ -7,8 +7,9 @@ import logging
 import asyncpg
 import pytest
 
-from shardforge import statement_figures
-from shardforge.statement_figures import Identity, StatementTable
+from shardforge import statement_tallies
+from shardforge.statement_figures import Identity
+from shardforge.statement_tallies import StatementTable
 from tests.pairs import pair
 
 FIGURES = "SELECT query, calls, rows FROM pg_stat_statements WHERE query LIKE $1 ORDER BY 1"
@@ -48,7 +49,7 @@ async def test_statements_are_counted_without_their_constants_over_all_nodes():
 
 
 def test_rare_statements_make_room(monkeypatch):
-    monkeypatch.setattr(statement_figures, "STATEMENTS_MAX", 40)
+    monkeypatch.setattr(statement_tallies, "STATEMENTS_MAX", 40)
     table = StatementTable()
     frequent = table.tally(Identity("u", "d", 0), "", "")
     for number in range(1, 200):

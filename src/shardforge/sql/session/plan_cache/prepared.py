@@ -16,7 +16,7 @@ from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.plan_cache.tables_used import TableUse
-from shardforge.statement_figures import Tally
+from shardforge.statement_tallies import Tally
 
 PLAN_WEIGHT: Final = 100
 """The end of a short statement's plan takes as long as that of so many rows."""
