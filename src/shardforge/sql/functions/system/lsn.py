@@ -24,6 +24,9 @@ def current_position(context: EvalContext) -> int:
     return int(context.session.unique_us()) + UNIX_EPOCH_TO_2000_US
 
 
+implements("pg_last_wal_receive_lsn", "pg_last_wal_replay_lsn")(lambda: None)  # no node replays another server's log
+
+
 def _lsn(number: Decimal, verb: str) -> int:
     """Raises: 0A000 for NaN, 22023."""
     if number.is_nan():
