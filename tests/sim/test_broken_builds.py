@@ -18,9 +18,12 @@ from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.log import MemoryLog
 from shardforge.sim.workloads.queue import TAKEN_TWICE
 from shardforge.sql.catalog.following import FollowerCatalog
+from shardforge.sql.catalog.replication import slots
 from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.fastpath import at_once
+from shardforge.sql.session.replication.sender import Sender
+from shardforge.sql.session.subscriptions.applier import Applier
 from shardforge.sql.session.transaction import commit_key
 from shardforge.txn.transaction import Transaction
 from tests.sim.mutation import mutated
@@ -110,6 +113,24 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     "locks that end with their leader": (
         {"workload": "tickets", "faults": ("move",), "by": "a needless 40001"},
         mutated(Leader.stands, "missed.get(start, 0)", "self.tenure"),
+    ),
+    "a slot that moves on before its consumer has confirmed": (
+        {"workload": "slot", "by": "sent_moves differs"},
+        mutated(Sender._store, "state.flushed >= self._decoder.last_commit", "True"),
+    ),
+    "a slot that keeps no versions": (
+        {"workload": "slot", "faults": ("slow-disk",), "by": "too old"},
+        patch.object(slots, "write_hold", _nothing),
+    ),
+    "a position that is not committed with the rows": (
+        {"workload": "subscriber", "faults": ("crash",), "by": "sent_moves differs"},
+        mutated(
+            Applier._commit,
+            "positions.Applied(max(self._ended[0], self._stored.position))",
+            "self._stored",
+            "max(state.applied, applied.position)",
+            "self._ended[0]",
+        ),
     ),
     "records that stay": (
         {"minutes": 0.01, "by": "records are left"},

@@ -93,6 +93,7 @@ def modules_named(document: str) -> set[str]:
 
 
 OUTSIDE = (
+    "app/",
     "cluster/",
     "shards/",
     "logs/",

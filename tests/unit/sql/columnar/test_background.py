@@ -128,12 +128,10 @@ def test_an_idle_node_draws_no_timestamp_for_the_copy(monkeypatch):
         await doing(*LOAD, REPORT, "DELETE FROM sale WHERE id = 1")(node, session)
         copy, committed = node.instance.columnar.copy, node.instance.store.oracle.last
         await until(lambda: [one.rows for one in copy.following.values()] == [ROWS - 1])
-        copy.lacks_space = lambda: ticks.append(1)
-        await until(lambda: len(ticks) > 3)
-        position = [one.changes.since for one in copy.following.values()]
-        await until(lambda: len(ticks) > 10)
-        assert position == [one.changes.since for one in copy.following.values()]
-        assert position[0] >= committed, "no garbage is kept for it"
+        copy.lacks_space = lambda: ticks.extend(one.changes.since for one in copy.following.values())
+        # Statistics may still be committed, but then the position rests.
+        await until(lambda: len(ticks) > 10 and len(set(ticks[-8:])) == 1)
+        assert ticks[-1] >= committed, "no garbage is kept for it"
 
     monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.01)
     on_node(test)

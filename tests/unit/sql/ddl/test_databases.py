@@ -6,6 +6,8 @@ import pytest
 
 from shardforge.errors import QueryError
 from shardforge.node import Node
+from shardforge.server.authentication import Attempt
+from shardforge.sql.session.process import NO_ORIGIN
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
 
@@ -34,7 +36,7 @@ def begin(node: Node, database: str) -> Session:
     """A session as a client gets it."""
     assert node.instance is not None, "running"
     role = node.instance.catalog.role_named("shardforge")
-    return node.sessions.begin(node.instance, role, "shardforge", database, "", {})
+    return node.sessions.begin(node.instance, role, Attempt(NO_ORIGIN, "shardforge", database), {})
 
 
 def shown(node: Node, database: str) -> tuple[str, str]:
