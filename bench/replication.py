@@ -2,8 +2,9 @@
 
     python -m bench.replication [--scale 10] [--transactions 20000] [--rows 1000000] [--direction in,out]
 
-`in`: a PostgreSQL publishes, and another PostgreSQL and ShardForge subscribe, one after the other. `out`: PostgreSQL and
-ShardForge publish, each to a PostgreSQL. Ratios are PostgreSQL's time to ours. Memory is the growth of the measured server.
+`in`: a PostgreSQL publishes, and another PostgreSQL and ShardForge subscribe, one after the other.
+`out`: PostgreSQL and ShardForge publish, each to a PostgreSQL.
+Ratios are PostgreSQL's time to ours. Memory is the growth of the measured server.
 """
 
 from __future__ import annotations
