@@ -8,7 +8,6 @@ from typing import Protocol
 from shardforge.errors import NetworkError, QueryError
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import parts
-from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.output import Output
 from shardforge.sql.session.copy.binary import HEADER, TRAILER
@@ -94,10 +93,5 @@ async def _send_pieces(output: Output, copy: CopyOut) -> None:
                 await output.drained()
                 continue
             for some in parts(piece.splitlines(keepends=True) if not copy.binary else (piece,)):
-                for line in some:
-                    if len(line) > LARGE_BYTES:
-                        output.add(backend.header(b"d", len(line)))
-                        output.add(line)
-                    else:
-                        output.add(backend.copy_data(line))
+                output.add_copy_data(some)
             await output.drained()

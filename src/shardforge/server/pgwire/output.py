@@ -65,6 +65,15 @@ class Output:
         self._pieces.append(message)
         self._size += len(message)
 
+    def add_copy_data(self, bodies: Sequence[bytes]) -> None:
+        """Queue a CopyData message for each. A large one is not copied."""
+        for body in bodies:
+            if len(body) > LARGE_BYTES:
+                self.add(backend.header(b"d", len(body)))
+                self.add(body)
+            else:
+                self.add(backend.copy_data(body))
+
     def add_text(self, message: bytes) -> None:
         """Queue an error, a notice, a notification or a parameter's value, in the client's character set."""
         encoding = self._shapes.settings.client_encoding

@@ -58,6 +58,5 @@ async def _send(connection: Connection, output: Output, sender: Sender) -> None:
 
 
 async def _write(output: Output, messages: list[bytes]) -> None:
-    for message in messages:
-        output.add(backend.copy_data(message))
+    output.add_copy_data(messages)
     await output.drained()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, cast
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
@@ -68,6 +68,19 @@ def line_writer(form: CopyFormat) -> LineWriter:
         return field.translate(table)
 
     return lambda fields: delimiter.join([null if f is None else escaped(f) for f in fields]) + "\n"
+
+
+def plain_lines(columns: Sequence[Sequence[Field]], form: CopyFormat) -> str | None:
+    """The lines of rows that are given by columns, as text without a look at each field. None: some field needs one."""
+    if form.csv or not columns:
+        return None
+    special, written = [chr(code) for code in _escapes(form)], []
+    for fields in columns:
+        present = [field for field in fields if field is not None] if None in fields else cast("Sequence[str]", fields)
+        if sum(map(len, present)) > sliced.PIECE or any(map("".join(present).__contains__, special)):
+            return None
+        written.append(present if present is fields else [form.null if field is None else field for field in fields])
+    return "\n".join(map(form.delimiter.join, zip(*written, strict=True))) + "\n"
 
 
 def _escapes(form: CopyFormat) -> dict[int, str]:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Any
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import parts, preemptible
+from shardforge.scheduler.yielding import each, parts, preemptible, yield_point
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
@@ -26,9 +26,11 @@ from shardforge.sql.session.copy.format import (
     OF_COLUMNS,
     CopyFormat,
     LargeFieldError,
+    LineWriter,
     header_writer,
     large_line,
     line_writer,
+    plain_lines,
 )
 from shardforge.sql.session.copy.from_stdin import CopyIn, Insertion
 from shardforge.sql.session.copy.options import column_list, copy_format, with_columns
@@ -192,18 +194,26 @@ class _TextOut(_Out):
         if self._form.header:
             yield encode(header_writer(self._form)(self._names), encoding)
         async for rows in self.batches():
-            records = [
-                [None if v is None else out(v) for v, out in zip(row, outputs, strict=True)]
-                for part in parts(unpacked(rows))
-                for row in part
-            ]
+            texts = [(_texts(part, outputs), len(part)) for part in parts(unpacked(rows)) if part]
             try:
-                lines = "".join([write(record) for part in parts(records) for record in part])
+                lines = "".join([_lines(columns, count, write, self._form) for columns, count in texts])
             except LargeFieldError:
-                for fields in records:
-                    yield large_line(fields, self._form)
+                for columns, _ in texts:
+                    for fields in zip(*columns, strict=True):
+                        yield large_line(fields, self._form)
             else:
                 yield encode(lines, encoding)
+
+
+def _texts(rows: Sequence[Row], outputs: Sequence[Callable[[Any], str]]) -> list[list[str | None]]:
+    """The fields of some rows, column by column."""
+    columns = zip(each(outputs), zip(*rows, strict=True), strict=True)
+    return [[None if value is None else out(value) for value in values] for out, values in columns]
+
+
+def _lines(columns: list[list[str | None]], count: int, write: LineWriter, form: CopyFormat) -> str:
+    yield_point()
+    return plain_lines(columns, form) or "".join(map(write, zip(*columns, strict=True) if columns else [()] * count))
 
 
 class BinaryOut(_Out):

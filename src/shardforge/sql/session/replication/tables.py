@@ -182,5 +182,6 @@ def _visible(table: SentTable, before: bytes | None, after: bytes | None) -> tup
     action = "insert" if before is None else "delete" if after is None else "update"
     if action not in table.actions or not (before is None or table.identified):
         return None, None
-    old, new = (None if stored is None else table.decode(stored) for stored in (before, after))
+    old = None if before is None else table.decode(before)
+    new = None if after is None else table.decode(after)
     return old if table.passes(action, old) else None, new if table.passes(action, new) else None
