@@ -179,7 +179,10 @@ NOT_RENUMBERED = {
     "Partitioning": "strategy",
     "PartitionBound": "text default keys lower upper modulus remainder",
     "Table": "name sharding version comment column_comments temporary_session epoch options constraint_comments"
-    " row_estimate on_commit unlogged replica_identity foreign_keys_off populated row_security forces_row_security",
+    " row_estimate on_commit unlogged replica_identity foreign_keys_off populated row_security forces_row_security"
+    " truncated_epoch written_epoch",
+    "Publication": "name all_tables actions via_root version comment",
+    "Subscription": " ".join(named_objects.Subscription.__struct_fields__),  # none is restored
     "View": "name version search_path comment column_comments temporary_session options check_option extension"
     " former_names",
     "Sequence": "name type_oid start increment minimum maximum cycle cache version comment temporary_session identity"
