@@ -46,11 +46,15 @@ async def test_every_replica_identity_and_layout_follows_random_transactions():
         await both.same(*shapes)
 
 
-@pytest.mark.parametrize("count", [3, 700])
-async def test_a_unique_value_is_given_up_before_another_row_takes_it(monkeypatch, count):
+@pytest.mark.parametrize(("count", "function"), [(3, "lower"), (700, "lower"), (3, "public.own")])
+async def test_a_unique_value_is_given_up_before_another_row_takes_it(monkeypatch, count, function):
     monkeypatch.setattr(tables, "TAKEN_MAX", 100)
     async with mirror() as both:
-        await both.at_both("CREATE TABLE t (id int PRIMARY KEY, name text); CREATE UNIQUE INDEX ON t (lower(name))")
+        await both.at_both(
+            "CREATE FUNCTION own(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$BEGIN"
+            " ASSERT current_query() NOT LIKE 'START%', 'it runs as the consumer'; RETURN lower($1); END$$;"
+            f"CREATE TABLE t (id int PRIMARY KEY, name text); CREATE UNIQUE INDEX ON t ({function}(name))"
+        )
         # A trigger makes the subscriber apply each change alone, as PostgreSQL does.
         await both.copy.execute(
             "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';"

@@ -12,16 +12,17 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import unsupported
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.replication.publishing import Published, identity_names, sent_columns
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.typenames import routines_named, types_named
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.session.replication import pgoutput
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.stored.expressions import bind_stored
+from shardforge.sql.stored.expressions import bind_stored, columns_of
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import output_function, send_function
 
@@ -31,6 +32,8 @@ Pass: TypeAlias = Callable[["SentTable", bytes | None, bytes | None], None]
 
 TAKEN_MAX: Final = 200_000
 """If the updates of a transaction take more unique values, each value counts as taken."""
+_OPAQUE: Final = b"?"
+"""Begins what stands for a key that is not computed. Any other update of the transaction may take that key."""
 
 
 class Format(NamedTuple):
@@ -56,7 +59,14 @@ class SentTable:
         change = ChangePlanner(catalog).of_table(table)
         writer = RowWriter(table, change.index_expressions, change.index_predicates)
         self.decode = writer.decode
-        self.unique = [index for index in writer.indexes if index.index.unique]
+        unique = [index for index in writer.indexes if index.index.unique]
+        self.unique = bool(unique)
+        self._computed = [index for index in unique if not _runs_code(index.index)]
+        self._opaque = [
+            [writer.position[attnum] for attnum in _columns(table, index.index)]
+            for index in unique
+            if _runs_code(index.index)
+        ]
         places = {column.name: writer.position[column.id] for column in table.columns if not column.dropped}
         identity = identity_names(table)
         self.identified = bool(identity)
@@ -84,7 +94,8 @@ class SentTable:
 
     def unique_keys(self, row: Row) -> set[bytes]:
         """The row's keys in the unique indexes, but for the primary one."""
-        return {entry.key for index in self.unique for entry in index.entries(row, self._context) if entry.unique}
+        keys = {entry.key for index in self._computed for entry in index.entries(row, self._context) if entry.unique}
+        return keys | {_OPAQUE + repr([places, *[row[at] for at in places]]).encode() for places in self._opaque}
 
     def insert(self, row: Row) -> bytes:
         """The message for a new row."""
@@ -111,6 +122,20 @@ class SentTable:
         return (b"O" if self._full else b"K") + pgoutput.row(values, self._form)
 
 
+def _texts(index: Index) -> list[str]:
+    return [text for text in (index.predicate, *[part.expression for part in index.columns]) if text]
+
+
+def _runs_code(index: Index) -> bool:
+    """Whether an index may call a user's function. That must not run with the rights of the consumer."""
+    return any(routines_named(text) or types_named(text) for text in _texts(index))
+
+
+def _columns(table: Table, index: Index) -> list[int]:
+    used = {attnum for text in _texts(index) for attnum in columns_of(bind_stored(table, text))}
+    return sorted(used | {part.column_id for part in index.columns if part.column_id})
+
+
 def _writer(type_oid: int, form: Format) -> Callable[[Any], bytes]:
     if form.binary:
         return send_function(type_oid, form.settings)
@@ -125,7 +150,8 @@ class Order:
         self._send = send
         self._taken: set[bytes] | None = set()
         """The unique keys that updates take; None: too many to be kept."""
-        self._moves = self._inserts = False
+        self._moves = 0
+        self._inserts = False
 
     def passes(self) -> Iterator[Pass]:
         """One pass is enough unless tables have unique indexes beside their primary keys."""
@@ -149,7 +175,7 @@ class Order:
         elif not table.unique or table.unique_keys(old) == (keys := table.unique_keys(new)):
             self._send(table, table.update(old, new))
         else:
-            self._moves = True
+            self._moves += 1
             if self._taken is not None:
                 self._taken |= keys - table.unique_keys(old)
                 self._taken = None if len(self._taken) > TAKEN_MAX else self._taken
@@ -168,7 +194,8 @@ class Order:
         old, new = _visible(table, before, after) if table.unique else (None, None)
         if old is None or new is None or (had := table.unique_keys(old)) == (has := table.unique_keys(new)):
             return None
-        wanted = bool(had - has) and (self._taken is None or not self._taken.isdisjoint(had - has))
+        taken, alone = self._taken, self._moves == 1
+        wanted = not alone and any(taken is None or key in taken or key.startswith(_OPAQUE) for key in had - has)
         return old, new, wanted and table.actions >= {"insert", "delete"}
 
     def _insert(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
