@@ -134,7 +134,7 @@ class Upstream(Protocol):
 class Upstreams(Protocol):
     """The way to other servers of PostgreSQL's protocol."""
 
-    def shown(self, connection: str) -> str:
+    async def shown(self, connection: str) -> str:
         """A connection string without its secrets. Raises: 42601."""
         ...
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import NetworkError, QueryError
@@ -19,8 +20,10 @@ _SECRETS: Final = ("password", "sslpassword", "scram_client_key", "scram_server_
 _DEFAULTS: Final = {"connect_timeout": "10", "keepalives_idle": "30", "keepalives_interval": "10"}
 
 
-def _parameters(connection: str) -> dict[str, str]:
-    import psycopg.conninfo  # a node without subscriptions does not load it
+async def _parameters(connection: str) -> dict[str, str]:
+    # A node without subscriptions does not load it, and to load it takes too long for the event loop.
+    await asyncio.get_running_loop().run_in_executor(None, import_module, "psycopg")
+    import psycopg.conninfo
 
     try:
         return {name: str(value) for name, value in psycopg.conninfo.conninfo_to_dict(connection).items()}
@@ -31,19 +34,19 @@ def _parameters(connection: str) -> dict[str, str]:
 class LibpqUpstreams:
     """See `Upstreams`."""
 
-    def shown(self, connection: str) -> str:
+    async def shown(self, connection: str) -> str:
         """See `Upstreams`."""
+        parameters = await _parameters(connection)
         from psycopg.conninfo import make_conninfo
 
-        parameters = _parameters(connection)
         kept = {name: value for name, value in parameters.items() if name not in _SECRETS}
         return connection if kept == parameters else make_conninfo("", **kept)
 
     async def connect(self, connection: str, application: str) -> LibpqUpstream:
         """See `Upstreams`."""
+        chosen = _DEFAULTS | {"fallback_application_name": application} | await _parameters(connection)
         import psycopg.conninfo
 
-        chosen = _DEFAULTS | {"fallback_application_name": application} | _parameters(connection)
         whole = psycopg.conninfo.make_conninfo("", **chosen | {"replication": "database", "client_encoding": "UTF8"})
         try:  # psycopg's timeouts need a task, which a statement is not
             return LibpqUpstream(await asyncio.create_task(psycopg.AsyncConnection.connect(whole, autocommit=True)))

@@ -46,7 +46,8 @@ def migrate(
             if check:
                 _check(old, pg_dump)
                 return
-            with closing(_target(remote.dsn(dsn), database or ("" if dsn else old.connection.info.dbname))) as new:
+            name = database or ("" if dsn else old.connection.info.dbname)
+            with closing(_target(remote.dsn(dsn), name, creates=not (finish or reverse))) as new:
                 move = Move(old, new, typer.echo, skip_errors=skip_errors)
                 if finish or reverse:
                     _switch(move, reverse_dsn, finish=finish, reverse=reverse)
@@ -59,8 +60,8 @@ def migrate(
         fail(error)
 
 
-def _target(dsn: str, database: str) -> Server:
-    """The database of that name, made if it is not there; without a name, that of the connection string."""
+def _target(dsn: str, database: str, *, creates: bool) -> Server:
+    """The database of that name, perhaps a new one; without a name, that of the connection string."""
     from psycopg.conninfo import make_conninfo
 
     from shardforge.migration.servers import Server
@@ -70,7 +71,7 @@ def _target(dsn: str, database: str) -> Server:
     if not database:
         return cluster
     with closing(cluster):
-        if not cluster.rows("SELECT FROM pg_database WHERE datname = %s", [database]):
+        if creates and not cluster.rows("SELECT FROM pg_database WHERE datname = %s", [database]):
             cluster.rows(f"CREATE DATABASE {quote_identifier(database)}")
     return Server("the cluster", make_conninfo(dsn, dbname=database))
 

@@ -15,6 +15,8 @@ Say: TypeAlias = Callable[[str], None]
 
 PATIENCE_SECONDS: Final = 120.0
 """So long a server that has answered before may be away."""
+BRIEF_SECONDS: Final = 15.0
+"""So long a server may answer with errors that pass. A cluster that cannot reach the source says the same."""
 RETRY_SECONDS: Final = 0.5
 _SETTINGS: Final = (
     "SET datestyle = ISO; SET intervalstyle = postgres; SET extra_float_digits = 3; SET bytea_output = hex;"
@@ -69,7 +71,7 @@ class Server:
 
     def rows(self, text: str, parameters: Sequence[object] | None = None) -> list[tuple[Any, ...]]:
         """Run a statement that does no harm if it runs twice. Raises DatabaseError."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        began = time.monotonic()
         while True:
             try:
                 if self.connection.closed:
@@ -78,7 +80,8 @@ class Server:
                 return cursor.fetchall() if cursor.description is not None else []
             except psycopg.Error as error:
                 lasting = error.sqlstate and not error.sqlstate.startswith(("08", "40", "57P", "25006"))
-                if (lasting and not self.connection.closed) or time.monotonic() > deadline:
+                patience = PATIENCE_SECONDS if self.connection.closed else 0 if lasting else BRIEF_SECONDS
+                if time.monotonic() - began >= patience:
                     raise error_of(error, self.side) from None
             time.sleep(RETRY_SECONDS)
 

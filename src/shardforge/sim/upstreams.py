@@ -25,7 +25,7 @@ class SimUpstreams:
     def __init__(self, world: World) -> None:
         self._world = world
 
-    def shown(self, connection: str) -> str:
+    async def shown(self, connection: str) -> str:
         """See `Upstreams`."""
         return connection
 

@@ -50,9 +50,9 @@ def _options(node: Node, *known: str) -> Options:
     return Options(node.get("options", []), known, "subscription")
 
 
-def _with_connection(session: SessionState, found: Subscription, connection: str) -> Subscription:
+async def _with_connection(session: SessionState, found: Subscription, connection: str) -> Subscription:
     assert session.instance.upstreams is not None, "a node that writes has them"
-    return replace(found, connection=connection, shown_connection=session.instance.upstreams.shown(connection))
+    return replace(found, connection=connection, shown_connection=await session.instance.upstreams.shown(connection))
 
 
 def _with_options(found: Subscription, options: Options) -> Subscription:
@@ -99,7 +99,9 @@ async def create(session: SessionState, node: Node, prepared: Prepared, params: 
     ddl = await _begun(session, prepared)
     if ddl.catalog.objects.named(Subscription, 0, name) is not None:
         raise QueryError(f'subscription "{name}" already exists', "42710")
-    made = _with_connection(session, replace(made, id=await ddl.new_oid(), owner=ddl.owner), node.get("conninfo", ""))
+    made = await _with_connection(
+        session, replace(made, id=await ddl.new_oid(), owner=ddl.owner), node.get("conninfo", "")
+    )
     await ddl.put(made)
     if not connects:
         later = "you will have to run ALTER SUBSCRIPTION ... REFRESH PUBLICATION to subscribe the tables"
@@ -140,7 +142,7 @@ async def alter(session: SessionState, node: Node, prepared: Prepared, params: S
             if changed.enabled and changed.slot is None:
                 raise QueryError("cannot enable subscription that does not have a slot name", "55000")
         case "CONNECTION":
-            changed = _with_connection(session, found, node.get("conninfo", ""))
+            changed = await _with_connection(session, found, node.get("conninfo", ""))
         case "SKIP":
             changed = replace(found, skip=await _skipped(session, found, _options(node, "lsn").text("lsn")))
         case "REFRESH":
