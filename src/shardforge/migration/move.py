@@ -52,7 +52,7 @@ class Move:
     @property
     def is_under_way(self) -> bool:
         """Whether the move has begun and is not finished."""
-        return bool(self._target.rows("SELECT FROM pg_subscription WHERE subname = %s", [NAME]))
+        return _subscribes(self._target, NAME)
 
     @property
     def has_tables(self) -> bool:
@@ -90,7 +90,7 @@ class Move:
     def _define(self, pg_dump: Path | None, *, data_only: bool) -> None:
         source, target = self._source, self._target
         refuse(findings.obstacles(source))
-        if source.rows("SELECT FROM pg_subscription WHERE subname = %s", [REVERSE]) or _has_slot(source, self._slot):
+        if _subscribes(source, REVERSE) or _has_slot(source, self._slot):
             hint = f"To begin anew, drop subscription {REVERSE} and slot {self._slot} there."
             raise QueryError("the source is part of another move", "55006", hint=hint)
         if not data_only and (both := tables_of(source).keys() & tables_of(target).keys()):
@@ -200,7 +200,7 @@ class Move:
         """Let the source subscribe to the cluster. `connection`: how it gets here, if not as this command does."""
         source, target = self._source, self._target
         slot = f"{REVERSE}_{target.value('SELECT oid FROM pg_database WHERE datname = current_database()')}"
-        if source.rows("SELECT FROM pg_subscription WHERE subname = %s AND subslotname = %s", [REVERSE, slot]):
+        if _subscribes(source, REVERSE):
             return
         here = tables_of(target)
         tables = [table for table in self._tables() if here[table.name].logged]
@@ -220,6 +220,11 @@ class Move:
             f"CREATE SUBSCRIPTION {REVERSE} CONNECTION {quote_literal(connection or target.dsn_with_password)}"
             f" PUBLICATION {REVERSE} WITH (create_slot = false, copy_data = false, slot_name = {slot})"
         )
+
+
+def _subscribes(server: Server, name: str) -> bool:
+    here = "pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database()"
+    return bool(server.rows(f"SELECT FROM {here} AND subname = %s", [name]))
 
 
 def _has_slot(server: Server, name: str) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import select
 from contextlib import closing
 from functools import partial
@@ -25,6 +26,12 @@ CREATE TABLE some_of (id int PRIMARY KEY, shown text, secret text)
 """
 
 
+@pytest.fixture
+def as_new(programs):
+    if int(re.search(r"\d+", run(programs / "pg_dump", "--version"))[0]) < 15:
+        pytest.skip("an older PostgreSQL knows neither row filters nor a server of version 15")
+
+
 def subscribe(postgres, dsn: str, options: str = "") -> None:
     with psycopg.connect(postgres.dsn, autocommit=True) as client:
         client.execute(f"CREATE SUBSCRIPTION s CONNECTION '{dsn}' PUBLICATION p {options}")
@@ -32,7 +39,7 @@ def subscribe(postgres, dsn: str, options: str = "") -> None:
 
 
 @pytest.mark.parametrize("options", ["", "WITH (binary, streaming)"])
-def test_postgresql_subscribes(postgres, fresh, options):
+def test_postgresql_subscribes(as_new, postgres, fresh, options):
     fresh.start()
     with fresh.connect() as here, psycopg.connect(postgres.dsn, autocommit=True) as there:
         for client in (here, there):
@@ -85,7 +92,7 @@ def test_pg_recvlogical_and_psycopg2_read_a_slot_each_from_where_the_other_has_s
         run(*receive, "--drop-slot")
 
 
-def test_pg_dump_with_several_jobs_has_one_state(programs, fresh):
+def test_pg_dump_with_several_jobs_has_one_state(as_new, programs, fresh):
     fresh.start()
     run("pgbench", "-iq", "-I", "dtp", fresh.dsn)
     with fresh.connect() as client:

@@ -11,6 +11,7 @@ from shardforge.sql.catalog.replication.publishing import publications, sent_col
 from shardforge.sql.catalog.replication.slots import PLUGIN
 from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.stored.definitions import Definitions
+from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array, Interval
 from shardforge.sql.virtual.base import Record, reader_of, rows_of
 from shardforge.sql.virtual.indexes import vector
@@ -112,6 +113,7 @@ def pg_stat_replication(ctx: VirtualContext) -> Iterator[Record]:
             yield known
             continue
         yield known | {
+            "client_addr": client_address(session.client_addr),
             "client_port": session.client_port,
             "backend_start": session.backend_start,
             "state": "streaming",

@@ -97,6 +97,18 @@ async def test_partitions_go_out_as_their_root_and_into_other_partitions():
         await both.same("t")
 
 
+async def test_a_truncate_cascades_into_the_partitions_of_a_table_with_a_foreign_key():
+    async with mirror() as both:
+        await both.at_both(
+            "CREATE TABLE t (a int PRIMARY KEY); CREATE TABLE child (a int REFERENCES t) PARTITION BY LIST (a);"
+            "CREATE TABLE part PARTITION OF child DEFAULT"
+        )
+        await both.source.execute("INSERT INTO t VALUES (1); INSERT INTO child VALUES (1)")
+        await both.subscribe()
+        await both.source.execute("TRUNCATE t CASCADE")
+        await both.same("t", "child")
+
+
 async def test_old_changes_are_read_by_the_definitions_of_their_time():
     async with mirror() as both:
         await both.at_both(

@@ -47,7 +47,7 @@ async def test_a_slot_does_not_fill_a_disk(monkeypatch):
     monkeypatch.setattr(slots, "GRACE_SECONDS", 0)
     async with pair() as both:
         client = await both.connect()
-        await client.execute(CREATE)
+        await client.execute("SELECT lsn FROM pg_create_logical_replication_slot('s', 'pgoutput')")
         monkeypatch.setattr(both.node.host, "lacks_space", lambda: True)
         await eventually(lambda: client.fetchval("SELECT wal_status FROM pg_replication_slots"), "lost")
 

@@ -18,7 +18,7 @@ from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication import pgoutput
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.subscriptions.source import Source, local_table
-from shardforge.sql.session.subscriptions.targets import Target
+from shardforge.sql.session.subscriptions.targets import Target, truncate
 
 GATHERED_CHANGES: Final = 5000
 GATHERED_BYTES: Final = 4 << 20
@@ -181,8 +181,8 @@ class Applier:
 
     async def _truncate(self, oids: list[int], restart: bool) -> None:
         await self._flush()
-        if names := ", ".join(target.name for target in map(self._target, oids) if target is not None):
-            await self._session.execute(f"TRUNCATE {names}{' RESTART IDENTITY' * restart}")
+        if targets := [target for target in map(self._target, oids) if target is not None]:
+            await truncate(self._session, targets, restart=restart)
 
     # ---- transactions ----------------------------------------------------------------------------
 

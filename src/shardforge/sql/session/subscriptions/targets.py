@@ -185,6 +185,17 @@ class Target:
         return found, int(tag.rpartition(" ")[2])
 
 
+async def truncate(session: Session, targets: Sequence[Target], *, restart: bool) -> None:
+    """Empty tables. A partitioned one is named too if all its partitions are, as its foreign keys demand."""
+    catalog, emptied = session.catalog, {target.table.id for target in targets}
+    names = [target.name for target in targets]
+    for table in catalog.tables():
+        leaves = {one.id for one in with_partitions(catalog, table) if one.partitioning is None}
+        if table.partitioning is not None and leaves and leaves <= emptied:
+            names.append(quote_qualified(*catalog.qualified_name(table)))
+    await session.execute(f"TRUNCATE {', '.join(names)}{' RESTART IDENTITY' * restart}")
+
+
 def _casts(columns: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
     """The name of each column, and its value in the row `u` of `_arrays`."""
     return [(name, f"u.c{place}::{type_name}") for place, (name, type_name) in enumerate(columns)]
