@@ -100,14 +100,20 @@ async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(thr
     controller = serving.controller
     assert controller is not None
     await until(lambda: len({sight.leader for sight in controller.shards()} - {None}) == 3)
-    shard, other = next(
-        (one.state.id, one.leader) for one in controller.shards() if one.leader not in (None, serving.id)
-    )
-    for asked in (1, 2, 3):
-        found = await verified(three, shard, asked=asked)
+
+    def led_elsewhere():
+        return [(one.state.id, one.leader) for one in controller.shards() if one.leader not in (None, serving.id)]
+
+    for _ in range(10):  # the controller may still be spreading the leaders
+        await until(led_elsewhere)
+        shard, other = led_elsewhere()[0]
+        answers = [await verified(three, shard, asked=asked) for asked in (1, 2, 3)]
+        if controller.sight_of(shard).leader == other:
+            break
+    assert controller.sight_of(shard).leader == other
+    for found in answers:
         assert (found["equal"], found["complete"]) == (True, True), found
         assert [replica["node"] for replica in found["replicas"]] == [1, 2, 3]
-    assert controller.sight_of(shard).leader == other
 
 
 @given_by(on_three)
