@@ -78,12 +78,12 @@ def _target(dsn: str, database: str, *, creates: bool) -> Server:
 
 def _check(source: Server, pg_dump: Path | None) -> None:
     """Try the source's definitions on a node in memory. The exit code is 1 if something blocks a move."""
-    from shardforge.embedded import open_database
+    from shardforge.embedded import EmbeddedClient
     from shardforge.migration import findings, schema
     from shardforge.migration.servers import Server
 
     source.rows("SET default_transaction_read_only = on")
-    with open_database() as scratch, closing(Server("the trial", scratch.dsn)) as trial:
+    with EmbeddedClient(None, "shardforge", "") as scratch, closing(Server("the trial", scratch.dsn)) as trial:
         wanted = schema.definitions(source, trial, pg_dump)
         with trial.connection.transaction(force_rollback=True):
             failures = schema.define(trial.connection, wanted)
