@@ -32,7 +32,8 @@ async def spread(cluster: Cluster, layout: str = "") -> SceneClient:
 
 async def feed_at(cluster: Cluster, node: int) -> closing[Feed]:
     table = cluster[node].instance.catalog.current("shardforge").table("public", "t")
-    return closing(await Feed.open(cluster[node].store.coordinator, IndexSpace(table, table.indexes[0])))
+    space = IndexSpace(table, table.indexes[0])
+    return closing(await Feed.open(cluster[node].store.coordinator, space, cluster[node].instance.spill))
 
 
 async def counted(feed: Feed) -> int:
@@ -87,6 +88,23 @@ def test_a_feed_goes_on_across_a_split_a_merge_and_a_crash(hints_max: int, monke
 
     monkeypatch.setattr(subscription, "HINTS_MAX", hints_max)
     monkeypatch.setattr(watches, "PAGE_HINTS", 7)
+    run_scene(scene)
+
+
+def test_one_scan_serves_a_backlog_of_any_length(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(cluster: Cluster) -> None:
+        client = await spread(cluster)
+        scans, counts = receivers(cluster, VersionsIn), []
+        with await feed_at(cluster, 1) as feed:
+            for updates in (2, 20):
+                await client.run(*[UPDATE] * updates)
+                assert await counted(feed) == updates * ROWS
+                counts.append(len(scans))
+                scans.clear()
+            assert cluster[1].instance.spill.used == 0
+        assert counts[0] == counts[1] > 0
+
+    monkeypatch.setattr(subscription, "HINTS_MAX", 10)
     run_scene(scene)
 
 

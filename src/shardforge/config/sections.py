@@ -375,7 +375,7 @@ class ColumnsConfig:
         10 * 1024 * MIB,
         values.size(MIB),
         'a size like "10GB", 1MB or more',
-        "Disk space for what does not fit into the memory, and as much again for temporary files of statements.",
+        "Disk space for what does not fit into memory, and as much again for temporary files of statements and feeds.",
     )
 
     @property

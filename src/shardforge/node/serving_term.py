@@ -29,7 +29,6 @@ from shardforge.sql.columnar.copy import ColumnarCopy
 from shardforge.sql.columnar.keeper import Keeper
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.columnar.sharing import CopyService, SharedCopy
-from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.session.background_analysis import summarize
 from shardforge.sql.session.cluster.sharing import share
 from shardforge.sql.session.cluster.system_settings import read_settings
@@ -41,6 +40,7 @@ from shardforge.sql.session.temporary import look_after_orphans
 from shardforge.sql.statistics.renewal import Renewer
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.sql.virtual import virtual_tables
+from shardforge.storage.spill import SpillSpace
 from shardforge.telemetry import Telemetry
 from shardforge.txn.store import Store, join_store
 

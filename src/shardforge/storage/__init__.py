@@ -10,6 +10,7 @@ A replica has one `Engine` and one log, and calls both synchronously. `mvcc` lay
     sst/        RocksDB's sorted files, read and written in bulk
     wal/        one shard's Raft log: segments of checksummed records
     layout      the data directory: names, identity files, the lock
+    spill       files without a name, for what does not fit into memory
 
 Invariants: an engine never logs. After a crash it holds an earlier state at a known applied index, and the entries
 after that index are in `wal`. A batch is there whole or not at all.

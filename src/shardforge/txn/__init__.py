@@ -6,6 +6,6 @@ through `shard.access`. docs/ARCHITECTURE.md has the rules R1 to R8 that the cod
     a transaction     transaction  writes  point_reads  spans  row_locks  bulk/ (large ones)
     COMMIT            commit  commit_keys  records
     the process       store  membership  claims  deadlock
-    old versions      snapshots  holds  history  feed  past/ (stale reads)
+    old versions      snapshots  holds  history  feed  backlog  past/ (stale reads)
     the controller    shards/ (the map, merges)
 """

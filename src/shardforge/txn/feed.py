@@ -1,7 +1,8 @@
 """A change feed: the commits of a table, in commit order, with resolved timestamps. It runs in any process.
 
-A `Subscription` tells the timestamps and keys. The values are read from the versions in the store, which the feed pins
-from where it stands. A timestamp is *resolved* when every commit of the table at or below it has been handed out.
+A `Subscription` tells the timestamps and keys, and a `Backlog` orders them. The values are read from the versions in
+the store, which the feed pins from where it stands. A timestamp is *resolved* when every commit of the table at or
+below it has been handed out.
 
 Invariant: changes come in the order of (commit timestamp, key), each once, and none at or below a resolved timestamp
 that was told before.
@@ -13,17 +14,18 @@ import asyncio
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, MutableMapping, Sequence
 from contextlib import aclosing
-from itertools import groupby
 from typing import NamedTuple
 
 from shardforge.ids import Timestamp
-from shardforge.scheduler.chunks import Pile, in_order
+from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import each, parts, run_preemptible, yield_now
+from shardforge.scheduler.yielding import each, run_preemptible, yield_now
 from shardforge.shard.access import Access, Shard, ask_all
-from shardforge.shard.leader.messages import ReadChanges
+from shardforge.shard.leader.messages import Bounds, ReadChanges
 from shardforge.shard.leader.watches import Hint
 from shardforge.shard.waiting import Signal
+from shardforge.storage.spill import SpillSpace
+from shardforge.txn.backlog import Backlog
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.point_reads import values_at
 from shardforge.txn.subscription import Keys, Subscription
@@ -46,30 +48,27 @@ class Change(NamedTuple):
 class Feed:
     """Made by `open`. Close it: until then, versions since where it stands are kept."""
 
-    def __init__(self, coordinator: Coordinator, keys: Keys, since: Timestamp, hints_max: int | None = None) -> None:
+    def __init__(self, coordinator: Coordinator, keys: Keys, since: Timestamp, spill: SpillSpace) -> None:
         self.coordinator = coordinator
         self.position = since
         """Everything up to here has been handed out."""
-        self.hints: list[Hint] = Pile()
-        self.subscription = Subscription(coordinator, keys, since, self._keep, self._wake, hints_max)
+        self._backlog = Backlog(spill)
+        self._subscription = Subscription(coordinator, keys, since, self._backlog.add, self._wake)
         self._has_news = False
         self._news = Signal()
         coordinator.snapshots.pin(since)
 
     @classmethod
     async def open(
-        cls, coordinator: Coordinator, keys: Keys, since: Timestamp | None = None, *, hints_max: int | None = None
+        cls, coordinator: Coordinator, keys: Keys, spill: SpillSpace, since: Timestamp | None = None
     ) -> Feed:
-        """The changes after a timestamp, which begin with a scan; None: after a moment within this call.
-
-        `hints_max` is for callers of `due` that know `LARGE`.
-        """
-        feed = cls(coordinator, keys, coordinator.oracle.last if since is None else since, hints_max)
+        """The changes after a timestamp, which begin with a scan; None: after a moment within this call."""
+        feed = cls(coordinator, keys, coordinator.oracle.last if since is None else since, spill)
         try:
-            await feed.subscription.pull(feed.position, 0)
+            await feed._subscription.pull(feed.position, 0)
             if since is None:
-                feed.advance(await coordinator.oracle.next(), feed.hints)
-                feed.subscription.skip_to(feed.position)
+                feed.advance(await coordinator.oracle.next())
+                feed._subscription.skip_to(feed.position)
         except BaseException:
             feed.close()
             raise
@@ -77,55 +76,93 @@ class Feed:
 
     def close(self) -> None:
         """Let go of old versions."""
-        self.subscription.close()
+        self._subscription.close()
+        self._backlog.close()
         self.coordinator.snapshots.unpin(self.position)
-
-    def _keep(self, hints: Sequence[Hint]) -> None:
-        self.hints += hints
 
     def _wake(self) -> None:
         self._has_news = True
         self._news.send()
 
+    @property
+    def backlog(self) -> int | None:
+        """How many changes are known in this process to wait; None: more than memory keeps."""
+        there, here = self._subscription.backlog, self._backlog.count
+        return None if there is None or here is None else there + here
+
     async def wait(self, seconds: float) -> None:
         """Return when something was committed, a moment later, or after so many seconds."""
-        if self._has_news or self.hints or self.subscription.gap or await self._news.wait(seconds):
+        if self._has_news or self._backlog.count != 0 or self._subscription.gap or await self._news.wait(seconds):
             await asyncio.sleep(COALESCE_SECONDS)
         self._has_news = False
 
-    async def due(self, until: Timestamp) -> tuple[list[Hint], Timestamp, list[Hint]]:
-        """After a pull up to `until`: the next changes in order, and the arguments of `advance` behind them."""
-        subscription = self.subscription
-        if subscription.gap is not None and subscription.gap.since <= self.position:
-            await subscription.scan()
-        reached = until if subscription.gap is None else min(until, subscription.gap.since)
-        due, later = await run_preemptible(_divided, self.hints, self.position, reached)
-        return due, reached, later
+    async def follow(self, keys: Keys, added: list[Bounds]) -> None:
+        """Follow other keys from where it stands. Only the spans that are new among them are scanned.
 
-    def advance(self, position: Timestamp, later: list[Hint]) -> None:
+        A feed in which this has failed can only be closed.
+        """
+        old = self._subscription
+        self._subscription = Subscription(self.coordinator, keys, self.position, self._backlog.add, self._wake)
+        try:
+            await self._subscription.pull(self.position, 0)
+            await self._subscription.take_over(old, added)
+            await self._scan(old)
+        finally:
+            old.close()
+
+    async def fill(self, until: Timestamp, *, any_number: bool = True) -> None:
+        """Find all commits up to a timestamp that was drawn. Without `any_number` it may raise UnknownChangesError."""
+        await self._subscription.pull(until)
+        if not any_number and self.position < until and self.backlog is None:
+            raise UnknownChangesError
+        await self._scan(self._subscription)
+        await run_preemptible(self._backlog.settle)
+
+    async def _scan(self, subscription: Subscription) -> None:
+        if subscription.gap is not None:
+            async with aclosing(subscription.missed()) as pages:
+                async for hints in pages:
+                    self._backlog.add(hints)
+                    if self._backlog.is_full:
+                        await run_preemptible(self._backlog.settle)
+
+    async def due(self, until: Timestamp) -> list[Hint]:
+        """After `fill`: the next BATCH hints up to its timestamp, or all. The last commit among them may have more."""
+        return await self._between(behind(self.position), behind(until))
+
+    async def hints(self, low: Hint, high: Hint) -> AsyncIterator[list[Hint]]:
+        """After `fill`: the hints of [low, high) in order, BATCH at a time."""
+        while some := await self._between(low, high):
+            yield some
+            low = some[-1][0], some[-1][1] + b"\x00"
+            await yield_now()
+
+    async def _between(self, low: Hint, high: Hint) -> list[Hint]:
+        return await run_preemptible(self._backlog.between, low, high, BATCH)
+
+    def advance(self, position: Timestamp) -> None:
         """The changes up to a timestamp are handed out."""
-        self.coordinator.snapshots.pin(position)
-        self.coordinator.snapshots.unpin(self.position)
-        self.position, self.hints = position, later
+        if position > self.position:
+            self.coordinator.snapshots.pin(position)
+            self.coordinator.snapshots.unpin(self.position)
+            self.position = position
+            self._backlog.drop(position)
 
 
-def _divided(hints: Sequence[Hint], since: Timestamp, until: Timestamp) -> tuple[list[Hint], list[Hint]]:
-    """The hints in (since, until], in order and each once, and the later ones."""
-    due = Pile(hint for hint in each(hints) if since < hint[0] <= until)
-    return Pile(hint for hint, _ in groupby(in_order(due))), Pile(hint for hint in each(hints) if hint[0] > until)
+def behind(timestamp: Timestamp) -> Hint:
+    """The bound behind all hints of a timestamp."""
+    return Timestamp(timestamp + 1), b""
 
 
 async def changes(feed: Feed) -> AsyncIterator[list[Change]]:
     """Batches of all that was committed before this call. Afterwards `feed.position` is resolved."""
     until = await feed.coordinator.oracle.next()
-    await feed.subscription.pull(until)
-    while feed.position < until:
-        due, reached, later = await feed.due(until)
-        for at in range(0, len(due), BATCH):
-            if batch := await read_changes(feed.coordinator.access, due[at : at + BATCH]):
-                yield batch
-            await yield_now()
-        feed.advance(reached, later)
+    await feed.fill(until)
+    async for hints in feed.hints(behind(feed.position), behind(until)):
+        if batch := await read_changes(feed.coordinator.access, hints):
+            yield batch
+        feed.advance(Timestamp(hints[-1][0] - 1))
+    feed.advance(until)
 
 
 async def read_changes(access: Access, hints: Sequence[Hint]) -> list[Change]:
@@ -191,8 +228,8 @@ class NetChanges:
     @property
     def backlog(self) -> int | None:
         """How many keys are known in this process to have changed; None: more than watches keep."""
-        waiting = self._feed.subscription.backlog
-        return None if waiting is None else waiting + len(self._keys) + len(self._feed.hints)
+        waiting = self._feed.backlog
+        return None if waiting is None else waiting + len(self._keys)
 
     async def up_to(self, until: Timestamp, *, any_number: bool = True) -> Net:
         """The changes up to a timestamp that was given before, or up to a later one that a failed question named.
@@ -200,13 +237,10 @@ class NetChanges:
         Without `any_number` it may raise UnknownChangesError.
         """
         feed, access = self._feed, self._feed.coordinator.access
-        await feed.subscription.pull(until)
-        while feed.position < until:
-            if not any_number and self.backlog is None:
-                raise UnknownChangesError
-            due, reached, later = await feed.due(until)
-            await run_preemptible(self._note, due)
-            feed.advance(reached, later)
+        await feed.fill(until, any_number=any_number)
+        async for hints in feed.hints(behind(feed.position), behind(until)):
+            await run_preemptible(self._note, hints)
+        feed.advance(until)
         found = Net(await run_preemptible(Pile, each(self._keys)), Pile(), Pile())
         for at in range(0, len(found.keys), BATCH):
             await yield_now(queued=True)
@@ -219,9 +253,8 @@ class NetChanges:
         return found
 
     def _note(self, hints: Sequence[Hint]) -> None:
-        for some in parts(hints):
-            self._keys.update((key, None) for _, key in some)
-            self._keys = roomy(self._keys)
+        self._keys.update((key, None) for _, key in hints)
+        self._keys = roomy(self._keys)
 
     def taken(self) -> None:
         """The last answer is in the state now: `since` is where it ends."""

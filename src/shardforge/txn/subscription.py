@@ -10,23 +10,20 @@ fail or be cancelled at any point. One runs at a time.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from shardforge.ids import Timestamp
-from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import each, run_preemptible, yield_now
+from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.access import Shard, ask_all
 from shardforge.shard.leader.messages import Bounds, Close, Versions, VersionsIn
 from shardforge.shard.leader.watches import Hint, Pull, Pulled, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
 HINTS_MAX = 50_000
-"""The watches of a subscription share so many hints, but each may keep a quarter of them."""
+"""The watches of a subscription share so many hints, but each may keep a quarter. A `Backlog` has as many in memory."""
 SPANS_AT_ONCE: Final = 32
-LARGE: Final = b""
-"""A hint with this key stands for a commit with too many keys to be kept: see `Subscription.hints_at`."""
 
 
 class Keys(Protocol):
@@ -71,10 +68,8 @@ class Subscription:
         since: Timestamp,
         deliver: Callable[[Sequence[Hint]], None],
         wake: Callable[[], None],
-        hints_max: int | None = None,
     ) -> None:
-        """`wake` is called when a pull may find something new. With `hints_max`, a larger commit comes as `LARGE`."""
-        self._hints_max = hints_max
+        """`wake` is called when a pull may find something new."""
         self.spans = sorted(keys.whole())
         self.owns = keys.owner()
         self.closed = since
@@ -160,7 +155,7 @@ class Subscription:
         return self._parts
 
     def _call(self, part: _Part, timestamp: Timestamp, marked_max: int | None) -> Pull:
-        share = (self._hints_max or HINTS_MAX) // min(len(self._parts), 4)
+        share = HINTS_MAX // min(len(self._parts), 4)
         return Pull(
             self._node, self._number, part.spans, self._infix, share, part.watch, part.taken, timestamp, marked_max
         )
@@ -182,47 +177,25 @@ class Subscription:
 
     # ---- gaps ------------------------------------------------------------------------------------
 
-    async def scan(self) -> None:
-        """Deliver the first commits of the gap, or all. Raises 72000 when their versions may be gone."""
-        gap = self.gap
+    async def missed(self) -> AsyncGenerator[list[Hint], None]:
+        """The hints of the gap, in no order. After the last ones there is no gap, unless a pull has widened it.
+
+        Raises 72000 when their versions may be gone.
+        """
+        gap, owns = self.gap, self.owns
         assert gap is not None, "there is one"
         await self._access.ask_over(gap.spans, Close(gap.until, wait=True))
-        found: dict[Timestamp, list[bytes]] = defaultdict(Pile)
-        count, until, large, most = 0, gap.until, Timestamp(0), self._hints_max or HINTS_MAX
         async for page in self._versions(gap):
-            for key, timestamp in page.found:
-                if large != timestamp <= until and (self.owns is None or self.owns(key)):
-                    found[timestamp].append(key)
-                    count += 1
-            if count > 2 * most and len(found) > 1:  # a transaction is never cut
-                count, until = _keep_first(found, count, most)
-            if count > 2 * most and self._hints_max:
-                until = large = found.popitem()[0]
-                count = 0
+            yield [(timestamp, key) for key, timestamp in page.found if owns is None or owns(key)]
             await yield_now(queued=True)
-        if large and large <= until:
-            found[large].append(LARGE)
-        self._deliver(await run_preemptible(_hints_of, found))
-        if self.gap is gap:  # a pull may have widened it
-            self.gap = None if until == gap.until else Gap(gap.spans, until, gap.until, overflowed=True)
+        if self.gap is gap:
+            self.gap = None
 
     async def take_over(self, other: Subscription, added: list[Bounds]) -> None:
-        """After the first pull: another has delivered what lies in the gap, but for some spans and for its own gap."""
+        """After the first pull: another answers for what lies in the gap, but for some spans."""
         if self.gap is not None:
             await other.pull(self.gap.until)
             self.gap = Gap(_joined(added), self.gap.since, self.gap.until, overflowed=False) if added else None
-        if self.gap is not None:
-            await self.scan()
-        if other.gap is not None:
-            one, two = other.gap, self.gap or other.gap
-            spans = _joined(one.spans + two.spans)
-            self.gap = Gap(spans, min(one.since, two.since), max(one.until, two.until), overflowed=True)
-
-    async def hints_at(self, timestamp: Timestamp, spans: list[Bounds]) -> AsyncIterator[list[Hint]]:
-        """The keys in some spans that a commit has written, by a scan."""
-        await self._access.ask_over(spans, Close(timestamp, wait=True))
-        async for page in self._versions(Gap(spans, Timestamp(timestamp - 1), timestamp, overflowed=True)):
-            yield [(timestamp, key) for key, _ in page.found]
 
     async def _versions(self, gap: Gap) -> AsyncIterator[Versions]:
         """The pages of all spans, in no order. A hashed table has hundreds of spans, so many are asked for together."""
@@ -256,16 +229,3 @@ def _joined(spans: Sequence[Bounds]) -> list[Bounds]:
         else:
             found.append((start, end))
     return found
-
-
-def _keep_first(found: dict[Timestamp, list[bytes]], count: int, most: int) -> tuple[int, Timestamp]:
-    """Drop the last of several transactions with `count` keys: how many keys are left, and up to when they are all."""
-    for timestamp in sorted(found)[:0:-1]:
-        count -= len(found.pop(timestamp))
-        if count <= most:
-            break
-    return count, Timestamp(timestamp - 1)
-
-
-def _hints_of(found: Mapping[Timestamp, Sequence[bytes]]) -> list[Hint]:
-    return Pile((timestamp, key) for timestamp in each(found) for key in each(found[timestamp]))

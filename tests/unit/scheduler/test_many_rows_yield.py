@@ -95,7 +95,7 @@ async def test_a_feed_takes_a_transaction_of_many_rows(monkeypatch, remembered):
         coordinator = node.instance.store.coordinator
         table = next(iter(session.catalog.tables()))
         space = IndexSpace(table, table.indexes[0])
-        with closing(feed.NetChanges(await feed.Feed.open(coordinator, space))) as changes:
+        with closing(feed.NetChanges(await feed.Feed.open(coordinator, space, node.instance.spill))) as changes:
             await run(session, "UPDATE t SET k = 1")
             await run(session, "DELETE FROM t WHERE id = 1")
             await settled(node)

@@ -33,8 +33,8 @@ from shardforge.sql.columnar.filling import Filled, Filling, ForeignRowsError, i
 from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges, Viewer, logged, overlay_of
 from shardforge.sql.columnar.table_copy import Stored, TableCopy, definition_of, drop
-from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.types import oids
+from shardforge.storage.spill import SpillSpace
 from shardforge.txn.feed import Feed, NetChanges, UnknownChangesError
 
 if TYPE_CHECKING:
@@ -230,7 +230,7 @@ class ColumnarCopy:
         """Fill a table, and follow its changes from there on. `since`: see `Filling.by_worker`; None: by the node."""
         coordinator, number = self._coordinator, number_of(copy.table)
         space = IndexSpace(copy.table, copy.table.indexes[0])
-        feed = await Feed.open(coordinator, space, (snapshot or None) if since is None else None)
+        feed = await Feed.open(coordinator, space, self._spill, (snapshot or None) if since is None else None)
         changes, at = NetChanges(feed), feed.position
         try:
             now = await self._while_defined(copy)

@@ -19,7 +19,7 @@ from shardforge.ports import Blocking
 from shardforge.sql.columnar import aggregates, averages, constant_arguments, functions
 from shardforge.sql.columnar.overlays import NotCopiedError, Overlay
 from shardforge.sql.columnar.table_copy import CATALOG, Stored, stored_tables
-from shardforge.sql.execute.spilling.spill import SpillSpace
+from shardforge.storage.spill import SpillSpace
 
 if TYPE_CHECKING:
     import duckdb

@@ -30,7 +30,7 @@ from shardforge.sql.columnar.database import RESULT_BYTES
 from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, View, Viewer, logged
 from shardforge.sql.columnar.table_copy import definition_of
-from shardforge.sql.execute.spilling.spill import SpillSpace
+from shardforge.storage.spill import SpillSpace
 from shardforge.txn.membership import Membership
 
 if TYPE_CHECKING:

@@ -18,9 +18,9 @@ from shardforge.sql.bind.tree import ColumnId, Query, Scan
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import Deferral, Pending
-from shardforge.sql.execute.spilling.spill import SpillFile, SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.functions.context import EvalContext
+from shardforge.storage.spill import SpillFile, SpillSpace
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 from shardforge.txn.newest import Newest
 

@@ -17,7 +17,6 @@ from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.replication.positions import Receiving
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
-from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.channels import Channels
@@ -26,6 +25,7 @@ from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.process import Process
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.vectors.indexes import VectorIndexes
+from shardforge.storage.spill import SpillSpace
 from shardforge.telemetry import Telemetry
 from shardforge.txn.deadlock import DeadlockSearch
 from shardforge.txn.membership import Membership

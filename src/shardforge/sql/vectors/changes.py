@@ -86,7 +86,8 @@ class ChangedKeys:
         while (gap := self._subscription.gap) is not None and not self.lost:
             try:
                 if not gap.overflowed:
-                    await self._subscription.scan()
+                    async for hints in self._subscription.missed():
+                        self._note(hints)
                     continue
             except QueryError as error:
                 if error.sqlstate != "72000":

@@ -8,8 +8,8 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.execute.spilling.row_files import KeptRows, RowFile
-from shardforge.sql.execute.spilling.spill import SpillSpace
 from shardforge.sql.types.values import Array, Interval, Jsonb, Record
+from shardforge.storage.spill import SpillSpace
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of
 from tests.three_nodes import until

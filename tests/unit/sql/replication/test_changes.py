@@ -6,8 +6,9 @@ import random
 
 import pytest
 
-from shardforge.sql.session.replication import decoder, tables
+from shardforge.sql.session.replication import tables
 from shardforge.sql.session.subscriptions import applier
+from shardforge.txn import subscription
 from tests.unit.sql.replication.mirrors import mirror, rows
 
 
@@ -135,7 +136,7 @@ async def test_old_changes_are_read_by_the_definitions_of_their_time():
 
 
 async def test_transactions_beyond_every_buffer_arrive_whole(monkeypatch):
-    monkeypatch.setattr(decoder, "HINTS_MAX", 200)
+    monkeypatch.setattr(subscription, "HINTS_MAX", 200)
     monkeypatch.setattr(applier, "GATHERED_CHANGES", 300)
     async with mirror() as both:
         await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b int UNIQUE); CREATE TABLE loaded (a int, b text)")
@@ -147,6 +148,22 @@ async def test_transactions_beyond_every_buffer_arrive_whole(monkeypatch):
         await both.source.execute("UPDATE t SET b = -b")
         await both.source.copy_records_to_table("loaded", records=[(n, "x" * 1000) for n in range(1500)])
         await both.same("t", "loaded")
+
+
+async def test_a_backlog_on_disk_goes_on_across_new_storages(monkeypatch):
+    monkeypatch.setattr(subscription, "HINTS_MAX", 50)
+    async with mirror() as both:
+        await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b int); CREATE TABLE emptied (a int PRIMARY KEY)")
+        await both.subscribe()
+        await both.copy.execute("ALTER SUBSCRIPTION s DISABLE")
+        for first in range(0, 1200, 300):
+            rows_added = f"FROM generate_series({first}, {first + 299}) g"
+            await both.source.execute(f"INSERT INTO t SELECT g, 0 {rows_added}")
+            await both.source.execute("TRUNCATE emptied")
+            await both.source.execute(f"INSERT INTO emptied SELECT g {rows_added}")
+            await both.source.execute("UPDATE t SET b = b + 1 WHERE a % 7 = 0")
+        await both.copy.execute("ALTER SUBSCRIPTION s ENABLE")
+        await both.same("t", "emptied")
 
 
 async def test_identity_and_generated_columns_are_the_subscribers_own_affair():

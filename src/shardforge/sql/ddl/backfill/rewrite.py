@@ -74,7 +74,7 @@ async def _copy_beside_writers(ddl: Ddl, conversion: Conversion, writer: BulkWri
     """As `copy`, and the table is locked exclusively from a moment in it on."""
     coordinator = ddl.store.coordinator
     space = IndexSpace(conversion.old, conversion.old.indexes[0])
-    feed = await Feed.open(coordinator, space)
+    feed = await Feed.open(coordinator, space, ddl.ctx.execution.spill)
     try:
         reading = coordinator.begin_past(feed.position)
         try:

@@ -11,7 +11,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.context import BATCH_ROWS, Account
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
 from shardforge.sql.execute.spilling.row_files import RowFile
-from shardforge.sql.execute.spilling.spill import SpillFile
+from shardforge.storage.spill import SpillFile
 
 RUNS_MAX: Final = 64
 """Runs that are merged at once: a block of each is in memory."""

@@ -155,7 +155,7 @@ async def _rows(instance: Instance, settings: Settings, table: Table, options: O
     write, clock = _Writer(settings, table), instance.clock
     space = IndexSpace(table, table.indexes[0])
     coordinator = instance.store.coordinator
-    feed = await Feed.open(coordinator, space, options.cursor)
+    feed = await Feed.open(coordinator, space, instance.spill, options.cursor)
     try:
         yield []  # the feed is open before its client hears so
         if options.initial_scan:

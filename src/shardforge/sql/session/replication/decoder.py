@@ -1,7 +1,7 @@
 """The commits of a database as messages of pgoutput: whole transactions, in the order of their timestamps.
 
 One feed follows the published tables and the catalog. So the decoder has the catalog as it was at each commit, and
-reads old rows by their definitions of then. When other storages are published, another feed takes over from there.
+reads old rows by their definitions of then. When other storages are published, the feed follows those from there.
 
 A transaction's position is one below its timestamp, and its end is the timestamp. Commits that share a timestamp are
 sent as one transaction.
@@ -32,11 +32,8 @@ from shardforge.sql.session.replication import pgoutput
 from shardforge.sql.session.replication.tables import Format, Order, SentTable
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
-from shardforge.txn.feed import BATCH, Change, Feed, read_changes, rows_at
-from shardforge.txn.subscription import LARGE
+from shardforge.txn.feed import BATCH, Change, Feed, behind, read_changes, rows_at
 
-HINTS_MAX: Final = 100_000
-"""One scan for missed commits finds up to twice as many changes."""
 _CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
 _OF_TEXT: Final = ("client_encoding", "datestyle", "intervalstyle", "timezone", "extra_float_digits", "bytea_output")
 
@@ -123,7 +120,7 @@ class Decoder:
         decoder._era = _Era(
             snapshots_of(described, session.catalog.virtual)[session.catalog.database.id], names, decoder._form
         )
-        decoder._feed = await decoder._follow()
+        decoder._feed = await Feed.open(session.coordinator, decoder._era.spans, session.instance.spill, since)
         return decoder
 
     def close(self) -> None:
@@ -134,52 +131,29 @@ class Decoder:
         """Return when something may have been committed, or after so many seconds."""
         await self._feed.wait(seconds)
 
-    async def _follow(self) -> Feed:
-        return await Feed.open(self._coordinator, self._era.spans, self.position, hints_max=HINTS_MAX)
-
-    async def _follow_more(self, added: Collection[Table]) -> None:
-        """Go on with a feed of the present era. Only the tables that are new in it are scanned."""
-        old, self._feed = self._feed, await self._follow()
-        try:
-            await self._feed.subscription.take_over(old.subscription, _Spans(added).whole())
-            self._feed.hints += old.hints
-        finally:
-            old.close()
-
     async def messages(self) -> Batches:
-        """Batches of all that was committed before this call."""
-        until = await self._coordinator.oracle.next()
-        while self.position < until:
-            feed = self._feed
-            await feed.subscription.pull(until)
-            due, reached, later = await feed.due(until)
-            async for batch in self._commits(due):
-                yield batch
-                if feed is not self._feed:
-                    break
-            else:
-                feed.advance(reached, later)
-                self.position = reached
-
-    async def _commits(self, due: Sequence[Hint]) -> Batches:
-        """Small transactions are read together. A batch follows at once when the feed has been replaced."""
-        at = 0
-        while at < len(due):
-            await yield_now()
-            end = len(due) if at + BATCH >= len(due) else bisect_left(due, (due[at + BATCH][0], b""), at)
-            end = next(
-                (bisect_left(due, (ts, b""), at) for ts, key in due[at:end] if key == LARGE or _of_catalog(key)), end
-            )
-            if end > at:
-                changes = await read_changes(self._coordinator.access, due[at:end])
+        """Batches of all that was committed before this call. Small transactions are read together."""
+        feed, until = self._feed, await self._coordinator.oracle.next()
+        await feed.fill(until)
+        while due := await feed.due(until):
+            old = self._era
+            if small := _small_ones(due):
+                changes = await read_changes(self._coordinator.access, small)
                 for timestamp, some in groupby(changes, key=lambda change: change.timestamp):
                     self._small(timestamp, list(some))
-                yield self._taken()
+                self.position = small[-1][0]
             else:
-                end = bisect_left(due, (due[at][0] + 1, b""), at)
-                async for batch in self._any(due[at][0], due[at:end]):
+                async for batch in self._any(due[0][0]):
                     yield batch
-            at = end
+            yield self._taken()
+            feed.advance(self.position)
+            if (new := self._era) is not old and new.storages != old.storages:
+                added = [table for table in new.tables.values() if table.storage_id not in old.storages]
+                await feed.follow(new.spans, _Spans(added).whole())
+                await feed.fill(until)
+            await yield_now()
+        feed.advance(until)
+        self.position = feed.position
 
     def _small(self, timestamp: Timestamp, changes: Sequence[Change]) -> None:
         """A transaction whose changes are all here, and that leaves the catalog alone."""
@@ -190,17 +164,18 @@ class Decoder:
                 step(table, before, after)
         self._commit()
 
-    async def _any(self, timestamp: Timestamp, hints: Sequence[Hint]) -> Batches:
+    async def _any(self, timestamp: Timestamp) -> Batches:
         """A transaction of any size, which may have changed the catalog."""
         self._timestamp, old = timestamp, self._era
-        redefined = [_redefinition(one) async for some in self._read(hints, _Spans((), _CATALOG)) for one in some]
+        of_catalog = self._read((timestamp, _CATALOG[0]), (timestamp, _CATALOG[1]), _of_catalog)
+        redefined = [_redefinition(one) async for some in of_catalog for one in some]
         new = self._era = _Era(old.catalog.advanced(redefined), self._names, self._form) if redefined else old
         before = {oid: old.catalog.table_by_id(oid) for oid in new.tables}
         refilled = [new.sent(oid) for oid, table in new.tables.items() if _is_refilled(before[oid], table)]
         gone = {one.table.id for one in refilled}
         rows = _Spans([table for oid, table in old.tables.items() if oid not in gone])
         for step in Order(self._send).passes():
-            async for changes in self._read(hints, rows):
+            async for changes in self._read((timestamp, b""), behind(timestamp), rows.table_of):
                 for change in changes:
                     oid = rows.table_of(change.key) or 0
                     stays = oid in new.tables and new.tables[oid].storage_id == old.tables[oid].storage_id
@@ -209,26 +184,10 @@ class Decoder:
         async for batch in self._refill(old, refilled):
             yield batch
         self._commit()
-        if new.storages != old.storages:
-            await self._follow_more([table for table in new.tables.values() if table.storage_id not in old.storages])
-        yield self._taken()
 
-    async def _read(self, hints: Sequence[Hint], spans: _Spans) -> AsyncIterator[list[Change]]:
-        """The changes of the transaction under way in some spans."""
-        of_catalog = _CATALOG in spans.whole()
-        async for some in self._hints(hints, spans):
-            wanted = [hint for hint in some if (_of_catalog(hint[1]) if of_catalog else spans.table_of(hint[1]))]
-            for at in range(0, len(wanted), BATCH):
-                await yield_now()
-                yield await read_changes(self._coordinator.access, wanted[at : at + BATCH])
-
-    async def _hints(self, hints: Sequence[Hint], spans: _Spans) -> AsyncIterator[Sequence[Hint]]:
-        if hints[0][1] == LARGE:
-            async for found in self._feed.subscription.hints_at(self._timestamp, spans.whole()):
-                yield found
-        else:
-            for at in range(0, len(hints), 4 * BATCH):
-                yield hints[at : at + 4 * BATCH]
+    async def _read(self, low: Hint, high: Hint, wanted: Callable[[bytes], object]) -> AsyncIterator[list[Change]]:
+        async for hints in self._feed.hints(low, high):
+            yield await read_changes(self._coordinator.access, [hint for hint in hints if wanted(hint[1])])
 
     async def _refill(self, old: _Era, tables: Sequence[SentTable]) -> Batches:
         """Tables with a new storage, whose rows need not be versions of this transaction: all are sent."""
@@ -300,6 +259,12 @@ class Decoder:
     def _taken(self) -> list[bytes]:
         messages, self._messages = self._messages, []
         return messages
+
+
+def _small_ones(due: list[Hint]) -> list[Hint]:
+    """The first transactions that are there whole, and that leave the catalog alone."""
+    cut = next((timestamp for timestamp, key in due if _of_catalog(key)), due[-1][0] + (len(due) < BATCH))
+    return due[: bisect_left(due, (cut, b""))]
 
 
 def _values(rows: Iterable[tuple[bytes, bytes]]) -> Iterable[bytes]:

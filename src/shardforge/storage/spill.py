@@ -1,4 +1,4 @@
-"""Disk space for what a statement cannot keep in memory.
+"""Disk space for what statements and feeds cannot keep in memory.
 
 A spill file has no name, so nothing is left of it when it is closed, and when the process ends for whatever reason.
 """
@@ -16,8 +16,6 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import on_thread
 from shardforge.storage.files import OsFiles, failure
 
-INTERRUPTIBLE = False  # all sessions share its state
-
 WRITE_BYTES: Final = 512 * 1024
 """Smaller pieces are written together: each write goes to a thread, as a full or slow disk may hold it up."""
 
@@ -30,7 +28,7 @@ class Piece(NamedTuple):
 
 
 class SpillSpace:
-    """The disk space that a node's statements share. `directory` None: the system's temporary directory.
+    """The disk space that a node's statements and feeds share. `directory` None: the system's temporary directory.
 
     `lacks_space`: whether the disk is nearly full. Then nothing more is put there.
     """
