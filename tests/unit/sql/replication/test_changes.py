@@ -77,6 +77,7 @@ async def test_a_row_filter_and_a_column_list_hold_for_the_copy_and_for_changes(
         await both.subscribe("FOR TABLE t (id, shown) WHERE (id > 10)")
         assert await rows(both.copy, "t") == ["(11,b,none)", "(12,c,none)"]
         await both.source.execute("UPDATE t SET id = 13 WHERE id = 1; UPDATE t SET id = 2 WHERE id = 11")
+        await both.caught_up()  # these changes name the column as it is now
         await both.at_both("ALTER TABLE t RENAME id TO key")
         await both.source.execute("INSERT INTO t VALUES (3, 'd'), (14, 'e')")
         await both.caught_up()
