@@ -382,7 +382,7 @@ async def test_a_nearly_full_disk_has_no_room_for_the_copy(node, session, *, mon
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError(), ConsensusError("the shard has no leader")], ids=repr)
-@pytest.mark.parametrize("step", ["_divided", "values_at"])
+@pytest.mark.parametrize("step", ["behind", "values_at"])
 @given_by(on_node)
 async def test_changes_reach_the_copy_though_the_query_that_fetched_them_fails(
     node, session, *, monkeypatch, error, step
