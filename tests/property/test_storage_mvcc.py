@@ -2,6 +2,7 @@
 
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -84,6 +85,25 @@ def test_reads_and_scans(rocks: RocksEngine, model: Model, timestamp: int, bound
         assert list(mvcc.scan(reader, start, end, timestamp)) == expected
         assert mvcc.applied(reader) == b"7"
         reader.close()
+
+
+@settings(max_examples=80, deadline=None)
+@given(model=WRITES, timestamp=TIMES)
+def test_a_change_has_both_values_or_none(rocks: RocksEngine, model: Model, timestamp: int) -> None:
+    for engine in engines(rocks, model):
+        for key in KEYS:
+            _, before = visible(model, key, timestamp - 1) or ABSENT
+            expected = (before, model[key, timestamp]) if (key, timestamp) in model else None
+            assert mvcc.change_at(engine, key, timestamp) in ({expected, None} if engine is rocks else {expected})
+
+
+def test_a_change_behind_many_removed_keys_is_not_taken_for_an_insert(tmp_path: Path) -> None:
+    with closing(RocksEngine(tmp_path / "data", SHARED)) as engine:
+        versions = [mvcc.put_version(KEYS[0], at, b"%d" % (at % 10)) for at in range(1, 5001)]
+        engine.write(versions)
+        assert mvcc.change_at(engine, KEYS[0], 5000) == (b"9", b"0")
+        engine.write([(key, None) for key, _ in versions[1:-1]])
+        assert mvcc.change_at(engine, KEYS[0], 5000) is None
 
 
 @settings(max_examples=80, deadline=None)

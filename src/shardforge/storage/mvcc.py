@@ -31,7 +31,8 @@ from typing import Final, NamedTuple
 
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler.yielding import ROWS, yield_point
-from shardforge.storage.engine import Outline, Pair, Reader, Write
+from shardforge.storage.engine import Engine, Outline, Pair, Reader, Write
+from shardforge.storage.rocksdb.large_values import is_stub
 
 APPLIED_KEY: Final = b"a"
 _DESCRIPTION_KEY: Final = b"d"
@@ -180,6 +181,30 @@ def version_at(reader: Reader, key: bytes, timestamp: int) -> Version | None:
         return None
     packed = _TOP - _unpack_u64(found[0][-8:])[0]
     return Version(key, packed >> 1, None if packed & 1 else found[1])
+
+
+def change_at(engine: Engine, key: bytes, timestamp: int) -> tuple[bytes | None, bytes | None] | None:
+    """A key's values before and after its version of exactly this timestamp, by one seek.
+
+    None: there is no such version, a value is large, or many removed keys are in the way.
+    """
+    prefix = b"v" + key
+    end = prefix + _AFTER_OLDEST
+    walk = engine.walk(end)
+    try:
+        walk.seek(prefix + newest_suffix(timestamp), end, False)
+        at: bytes | None = walk.key()
+        if at is None or at >= end or seen_by(at, timestamp - 1):
+            return None
+        after: bytes | None = walk.value() if is_row(at) else None
+        walk.next()
+        at = walk.key()
+        if at is None and walk.gave_up():
+            return None
+        before: bytes | None = walk.value() if at is not None and at < end and is_row(at) else None
+        return None if is_stub(before) or is_stub(after) else (before, after)
+    finally:
+        walk.close()
 
 
 def newest(reader: Reader, key: bytes) -> Version | None:

@@ -351,11 +351,16 @@ async def read_changes(leader: Leader, call: ReadChanges) -> Answer:
     values: list[tuple[bytes | None, bytes | None]] = []
     size = 0
     for timestamp, key in call.commits:
-        _, after = await version_of(leader, key, timestamp)
-        _, before = await version_of(leader, key, Timestamp(timestamp - 1))
+        leader.check()
+        # Not through the row cache: a long backlog would push out the rows that are in use.
+        both = None if key in leader.pending.by_key else mvcc.change_at(leader.engine, key, timestamp)
+        if both is None:
+            _, after = await version_of(leader, key, timestamp)
+            _, before = await version_of(leader, key, Timestamp(timestamp - 1))
+            both = before, after
         _admit(leader, Timestamp(timestamp - 1))
-        values.append((before, after))
-        size += len(before or b"") + len(after or b"")
+        values.append(both)
+        size += len(both[0] or b"") + len(both[1] or b"")
         if size > ANSWER_BYTES:
             break
     return Changed(values)
