@@ -18,6 +18,7 @@ TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
 PYTEST  := nice $(TESTED)/bin/python -m pytest -q
 SOURCES := hatch_build.py pyproject.toml $(shell find src -type f -not -name '*.pyc')
 T       ?= tests/unit tests/property tests/golden
+NOT_SLOW = $(if $(QUICK), and not slow)
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -76,13 +77,13 @@ layers: $(READY)
 	$(BIN)/lint-imports
 
 unit: $(READY) $(TESTED)/.ready  ## T=path runs a part
-	$(PYTEST) -m "not e2e$(if $(QUICK), and not slow)" $(T)
+	$(PYTEST) -m "not e2e$(NOT_SLOW)" $(T)
 
 faults: $(READY) $(RUNS)/.ready  ## simulated clusters of the compiled build under every fault, and while members and shards change
-	nice $(RUNS)/bin/python -m pytest -q -m "not interpreted" tests/sim
+	nice $(RUNS)/bin/python -m pytest -q -m "not interpreted$(NOT_SLOW)" tests/sim
 
 broken: $(READY)  ## simulated clusters with a part replaced, which takes the source: broken builds must be noticed
-	nice $(BIN)/python -m pytest -q -m interpreted tests/sim
+	nice $(BIN)/python -m pytest -q -m "interpreted$(NOT_SLOW)" tests/sim
 
 e2e: $(READY) $(RUNS)/.ready  ## real processes of the compiled build, real drivers
 	$(RUNS)/bin/python -m pytest -q $(if $(QUICK),-m "not slow") tests/e2e tests/unit/project/test_compiled_build.py

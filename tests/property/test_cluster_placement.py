@@ -40,6 +40,7 @@ def rebalanced(model: Model) -> None:
     assert model.score.back == 0, "nothing goes back where it came from"
 
 
+@pytest.mark.slow
 def test_hundreds_of_nodes_and_thousands_of_shards() -> None:
     model = Model(Random(1), 200, 2_000, zones=5, moves_max=128, spread=True)
     rebalanced(model)

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.inprocess import run, running_node, session_of
+from tests.slow import slow_after
 
 TYPES = ("date", "timestamp", "timestamptz")
 OPERATORS = ("=", "<", "<=", ">", ">=")
@@ -59,7 +60,7 @@ async def ids(session: Any, sql: str) -> list[int]:
     return sorted(row[0] for row in await run(session, sql))
 
 
-@pytest.mark.parametrize("zone", CHANGES)
+@pytest.mark.parametrize("zone", slow_after(2, CHANGES))
 def test_every_plan_finds_the_same_rows(zone: str) -> None:
     rng = random.Random(zone)
 

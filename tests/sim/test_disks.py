@@ -23,13 +23,14 @@ from shardforge.sim.run import simulate
 from shardforge.sim.workloads.basic import WORKLOADS
 from shardforge.storage.engine import Engine
 from tests.sim.seeds import assert_noticed
+from tests.slow import slow_after
 
 SEEDS = max(12, int(os.environ.get("SIM_SEEDS", "100")) // 20)
 BATCH = 6
 FAULTS = ("damage", "damage", "full-disk", "broken-disk", "crash", "partition", "split", "move")
 
 
-@pytest.mark.parametrize("first", range(518, 518 + SEEDS, BATCH))
+@pytest.mark.parametrize("first", slow_after(1, range(518, 518 + SEEDS, BATCH)))
 def test_damaged_replicas_are_made_anew_and_full_ones_go_on(first: int) -> None:
     names = list(WORKLOADS)
     damages = 0

@@ -12,6 +12,7 @@ from shardforge.sim.run import Report, simulate
 from shardforge.sql.bulk import encoding
 from shardforge.sql.session.copy import bulk
 from shardforge.txn.transaction import Transaction
+from tests.slow import slow_after
 from tests.written_files import written_files
 
 MINUTES = 0.2
@@ -30,7 +31,7 @@ def run(seed: int, **more: Any) -> Report:
     return simulate(seed, minutes=MINUTES, workload="loads", nodes=3, **more)
 
 
-@pytest.mark.parametrize("seed", [530, 531])
+@pytest.mark.parametrize("seed", slow_after(1, [530, 531]))
 def test_a_copy_is_there_whole_or_not_at_all_under_any_fault(seed: int, written: list[int]) -> None:
     report = run(seed)
     assert not report.violations, report

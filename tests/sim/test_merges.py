@@ -22,7 +22,7 @@ from tests.sim.seeds import assert_noticed
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 2 // 10
 FIRST_SEED = 200
-BATCH = 10
+BATCH = 5
 MINUTES = 0.2
 WORKLOADS = ("append", "bank", "register", "counter", "ddl")
 MERGING = ("split", "split", "split", "merge", "merge", "merge", "merge")

@@ -34,6 +34,7 @@ def test_a_shard_moves_under_every_fault() -> None:
     assert any(report.moves for report in reports), reports
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_shards_that_are_asked_much_are_split(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "SHARD_LOAD_MAX", 4)

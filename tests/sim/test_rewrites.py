@@ -11,6 +11,7 @@ from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.ddl.backfill import catchup, rewrite
 from shardforge.sql.ddl.tables import alter_table
 from tests.sim.scenes import Cluster, run_scene, until
+from tests.slow import slow_after
 
 MINUTES = 0.25
 REWRITES = (
@@ -45,14 +46,14 @@ def run(seed: int, **more: Any) -> Report:
     return simulate(seed, minutes=MINUTES, workload="ddl", nodes=(3, 5)[seed % 2], **more)
 
 
-@pytest.mark.parametrize("seed", range(500, 505))
+@pytest.mark.parametrize("seed", slow_after(2, range(500, 505)))
 def test_tables_are_written_anew_under_any_fault(seed: int, rounds: list[int]) -> None:
     report = run(seed)
     assert not report.violations, report
     assert rounds
 
 
-@pytest.mark.parametrize("seed", range(510, 513))
+@pytest.mark.parametrize("seed", slow_after(1, [512, 510, 511]))
 def test_shards_move_and_split_meanwhile(seed: int, rounds: list[int]) -> None:
     report = run(seed, faults=("move", "split"), streaming=seed == 512)
     assert not report.violations, report

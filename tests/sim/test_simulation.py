@@ -16,6 +16,7 @@ from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
 from shardforge.sim.workloads.basic import WORKLOADS
 from tests.sim.seeds import assert_noticed
+from tests.slow import slow_after
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "100"))
 FIRST_SEED = int(os.environ.get("SIM_FIRST_SEED", "1"))
@@ -53,12 +54,12 @@ def test_asynchronous_replication_loses_nothing_without_faults(workload: str) ->
     assert not report.violations
 
 
-def test_asynchronous_replication_keeps_transactions_whole_under_any_fault() -> None:
+@pytest.mark.parametrize("seed", slow_after(2, range(8)))
+def test_asynchronous_replication_keeps_transactions_whole_under_any_fault(seed: int) -> None:
     # A node that was cut off and comes back must not read on in a past of which versions were removed.
-    for seed in range(8):
-        for workload in ("bank", "once"):
-            report = simulate(seed, minutes=MINUTES, workload=workload, asynchronous=True)
-            assert not report.violations, report
+    for workload in ("bank", "once"):
+        report = simulate(seed, minutes=MINUTES, workload=workload, asynchronous=True)
+        assert not report.violations, report
 
 
 def test_asynchronous_replication_loses_nothing_that_anybody_saw() -> None:
@@ -108,7 +109,7 @@ def test_a_seed_names_one_run_in_every_process() -> None:
     assert "trace=" in said.pop()
 
 
-@pytest.mark.parametrize("first", range(1, 25, 6))
+@pytest.mark.parametrize("first", slow_after(2, range(1, 25, 6)))
 def test_transactions_that_stream_their_writes_are_like_others(first: int) -> None:
     names = sorted(WORKLOADS)
     for seed in range(first, first + 6):

@@ -18,9 +18,10 @@ from shardforge.sim import cluster
 from shardforge.sim.run import Report, simulate
 from shardforge.storage.engine import Engine
 from tests.sim.seeds import assert_noticed
+from tests.slow import slow_after
 
 SEEDS = max(10, int(os.environ.get("SIM_SEEDS", "100")) // 20)
-BATCH = 10
+BATCH = 5
 WORKLOADS = ("once", "fed-bank", "append", "counter", "ddl")
 FAULTS = ("snapshot", "snapshot", "broken-disk", "weather", "power")
 
@@ -29,7 +30,7 @@ def _simulate(seed: int) -> Report:
     return simulate(seed, minutes=0.15, workload=WORKLOADS[seed % 5], faults=FAULTS, nodes=(3, 5)[seed % 2])
 
 
-@pytest.mark.parametrize("first", range(300, 300 + SEEDS, BATCH))
+@pytest.mark.parametrize("first", slow_after(1, range(300, 300 + SEEDS, BATCH)))
 def test_nothing_is_wrong_when_snapshots_are_cut_off(first: int) -> None:
     interruptions = 0
     for seed in range(first, first + BATCH):

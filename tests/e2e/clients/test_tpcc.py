@@ -18,6 +18,7 @@ from bench.tpcc.schema import Scale
 from bench.tpcc.terminals import Load, run
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.partitions import Network, partitionable, read_only
+from tests.slow import slow_after
 
 pytestmark = pytest.mark.e2e
 
@@ -67,7 +68,7 @@ async def _load(connect: Connect) -> int:
     return constant
 
 
-@pytest.mark.parametrize("isolation", ["read_committed", pytest.param("serializable", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("isolation", slow_after(1, ["read_committed", "serializable"]))
 def test_killing_the_controller_leaves_all_twelve_conditions(loaded: Loaded, isolation: str) -> None:
     def kill() -> None:
         serving = loaded.cluster.nodes[loaded.cluster.serving()]

@@ -13,6 +13,7 @@ from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.commands import command, fetch
 from tests.e2e.servers import ServerProcess, free_port
 from tests.e2e.waiting import until
+from tests.slow import slow_after
 
 pytestmark = pytest.mark.e2e
 
@@ -74,7 +75,7 @@ def test_three_nodes_found_one_cluster_replace_a_disk_and_tell_their_health(clus
     whole_with(cluster, {2, 3, 4} - {lost})
 
 
-@pytest.mark.parametrize("disk", ["empty", "of its time alone"])
+@pytest.mark.parametrize("disk", slow_after(1, ["empty", "of its time alone"]))
 def test_the_first_node_founds_no_second_cluster_even_without_a_list(cluster: ClusterProcesses, disk: str) -> None:
     first, copy = cluster.add(), cluster.folder / "copy"
     first.stop()

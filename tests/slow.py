@@ -1,0 +1,12 @@
+"""Cases that `make test` leaves to its parts, so that it stays short."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import pytest
+
+
+def slow_after(count: int, cases: Iterable[object]) -> list[object]:
+    """The cases of a parameter, of which only the first ones are not marked as slow."""
+    return [case if at < count else pytest.param(case, marks=pytest.mark.slow) for at, case in enumerate(cases)]
