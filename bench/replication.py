@@ -18,6 +18,7 @@ from typing import Any
 
 import psycopg
 
+from bench.bulk import rest
 from bench.servers import Running, peak_memory, start_postgres, start_shardforge
 
 WAIT_SECONDS_MAX = 1200
@@ -52,6 +53,7 @@ def _measure(source: Running, copy: Running, watched: Running, options: argparse
     figures: Figures = {}
 
     def step(name: str, begin: str, done: str) -> None:
+        rest([[source], [copy]])
         began, used = time.monotonic(), watched.cpu_seconds()
         with peak_memory(watched) as memory:
             _sql(copy, begin)
