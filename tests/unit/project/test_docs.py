@@ -14,6 +14,12 @@ import typer
 from shardforge import __version__
 from shardforge.cli.main import app
 from shardforge.config import Config, entries, load
+from shardforge.node import term
+from shardforge.shard import access
+from shardforge.shard.leader import rollcall
+from shardforge.shard.oracle import authority
+from shardforge.sql import pgdata
+from shardforge.txn import claims, commit
 from tests.paths import ROOT
 
 SOURCE = ROOT / "src" / "shardforge"
@@ -175,11 +181,15 @@ def test_every_command_is_documented() -> None:
         assert f"shardforge {name}" in text, name
 
 
+def anchor_of(heading: str) -> str:
+    return re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-")
+
+
 def anchors_of(document: Path) -> set[str]:
     text = document.read_text(encoding="utf-8")
     headings = re.findall(r"^#+ (.*)", text, re.MULTILINE)
     named = re.findall(r'<a id="([\w-]+)"', text)
-    return {*named, *(re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings)}
+    return {*named, *map(anchor_of, headings)}
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
@@ -189,6 +199,76 @@ def test_links_lead_somewhere(document: Path) -> None:
             page = document.parent / target if target else document
             assert page.exists(), target
             assert not anchor or anchor in anchors_of(page), f"{target}#{anchor}"
+
+
+def section_of(page: Path, anchor: str) -> str:
+    """The text from an anchor up to the next heading that is not below it."""
+    text = page.read_text(encoding="utf-8")
+    for heading in re.finditer(r"^(#+) (.*)", text, re.MULTILINE):
+        if anchor_of(heading[2]) == anchor:
+            return heading[2] + re.split(rf"\n#{{1,{len(heading[1])}}} ", text[heading.end() :])[0]
+    return text.partition(f'<a id="{anchor}"')[2].partition("\n#")[0]
+
+
+def stems(text: str) -> set[str]:
+    return {word[:4] for word in re.findall(r"[a-z]{3,}", text.lower())} - {"the", "and", "its", "for"}
+
+
+POINTERS = stems("below design figures measured")
+"""Words of a link that say where it leads, and not what is there."""
+
+
+@pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
+def test_a_link_has_a_word_of_its_section(document: Path) -> None:
+    """A heading that still exists may have lost the subject for which a link leads to it."""
+    strays = []
+    for label, target, anchor in re.findall(
+        r"\[([^]]+)\]\(([\w./-]*)#([\w-]+)\)", document.read_text(encoding="utf-8")
+    ):
+        page = document.parent / target if target else document
+        if not stems(label) & (stems(f"{page.stem} {section_of(page, anchor)}") | POINTERS):
+            strays.append(f"[{label}]({target}#{anchor})")
+    assert not strays
+
+
+def test_the_readme_leads_to_every_page() -> None:
+    table = read("README.md").partition("## Manual")[2]
+    for page in ROOT.glob("docs/*.md"):
+        assert f"(docs/{page.name})" in table, page.name
+
+
+@pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
+def test_keys_and_benchmarks_named_exist(document: Path) -> None:
+    text = document.read_text(encoding="utf-8")
+    keys = {f"{section}.{name}" for section, name, _, _ in entries(Config())}
+    sections = "|".join(section.name for section in fields(Config))
+    assert set(re.findall(rf"`((?:{sections})\.(?!(?:toml|py|key)\b)\w+)", text)) <= keys
+    for module in re.findall(r"python -m ((?:bench|tests)\.[\w.]*\w)", text):
+        path = ROOT.joinpath(*module.split("."))
+        assert path.with_suffix(".py").exists() or (path / "__main__.py").exists(), module
+
+
+def test_every_extension_is_in_the_table() -> None:
+    table = section_of(ROOT / "docs" / "sql.md", "extensions")
+    named = {name for row in re.findall(r"^\| (.*?) \|", table, re.MULTILINE) for name in CODE.findall(row)}
+    assert named == {"plpgsql", *pgdata.extensions()}
+
+
+QUOTED = [
+    ("clusters.md", "| {:g} s, and up to two more", authority.DEAD_SECONDS),
+    ("clusters.md", "logins wait. | {:g} s |", authority.LEASE_SECONDS),
+    ("clusters.md", "every shard. | {:g} s |", authority.LEASE_SECONDS + term.STANDBY_LOOKS * term.LOOK_SECONDS),
+    ("clusters.md", "57P01. | {:g} s,", authority.LEASE_SECONDS + term.CUT_OFF_LOOKS * term.LOOK_SECONDS),
+    ("clusters.md", "40001. | {:g} s |", rollcall.ANSWER_SECONDS),
+    ("clusters.md", "57P03. | {:g} s |", access.UNREACHABLE_SECONDS),
+    ("design/transactions.md", "each page of {:,} locks", claims.KEYS_A_PAGE),
+    ("design/writes.md", "{:,} writes in one shard", commit.LARGE),
+]
+
+
+@pytest.mark.parametrize(("page", "words", "number"), QUOTED)
+def test_timeouts_and_limits_are_those_of_the_code(page: str, words: str, number: float) -> None:
+    assert words.format(number) in read("docs", page)
 
 
 def test_metrics_named_exist() -> None:
