@@ -14,6 +14,7 @@ import typer
 from shardforge import __version__
 from shardforge.cli.main import app
 from shardforge.config import Config, entries, load
+from shardforge.config.sections import SYSTEM
 from shardforge.node import term
 from shardforge.shard import access
 from shardforge.shard.leader import rollcall
@@ -70,6 +71,13 @@ def test_the_reference_gives_the_defaults(tmp_path: Path) -> None:
     file = tmp_path / "documented.toml"
     file.write_text("\n".join(lines), encoding="utf-8")
     assert load(file) == Config()
+
+
+def test_the_reference_lists_the_keys_of_alter_system() -> None:
+    row = next(line for line in read("docs", "configuration.md").splitlines() if "or the file and SIGHUP" in line)
+    listed = {name.rpartition(".")[2] for name in CODE.findall(row.split("|")[1])}
+    keys = [key for section in fields(Config) for key in fields(getattr(Config(), section.name))]
+    assert listed == {key.name for key in keys if key.metadata["changes"] == SYSTEM}
 
 
 def test_the_sample_has_every_key_with_its_meaning() -> None:
