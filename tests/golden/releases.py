@@ -1,4 +1,4 @@
-"""Data that earlier releases wrote (`format_1`, `format_2`): how it is recorded, and how tests open and question it.
+"""Data that earlier releases wrote (`format_1` to `format_3`): how it is recorded, and how tests open and question it.
 
 Each folder has the statements that made the data (`made.sql`), the data as archives, and the release's answers
 (`answers.json`) to `questions.sql`.
@@ -24,6 +24,7 @@ Answer = list[list[str | None]]
 
 FORMAT_1 = Path(__file__).parent / "format_1"
 FORMAT_2 = Path(__file__).parent / "format_2"
+FORMAT_3 = Path(__file__).parent / "format_3"
 
 
 def statements_of(file: Path) -> list[str]:
@@ -31,6 +32,13 @@ def statements_of(file: Path) -> list[str]:
     lines = file.read_text(encoding="utf-8").splitlines()
     text = "\n".join(line for line in lines if not line.startswith("--"))
     return [statement.strip() for statement in text.split(";\n") if statement.strip()]
+
+
+def run_file(server: ServerProcess, file: Path) -> None:
+    """Run the statements of a file in one session."""
+    with server.connect() as connection:
+        for statement in statements_of(file):
+            connection.execute(statement.encode())
 
 
 def command(server: ServerProcess, *words: str) -> None:

@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 
 from tests.e2e.servers import ServerProcess
-from tests.golden.releases import FORMAT_2, command, pack, record_answers, statements_of
+from tests.golden.releases import FORMAT_2, command, pack, record_answers, run_file
 
 SETTINGS = {
     "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "2",
@@ -22,13 +22,7 @@ SETTINGS = {
 KEY = "5e" * 32 + "\n"
 
 
-def _run(server: ServerProcess, file: str) -> None:
-    with server.connect() as connection:
-        for statement in statements_of(FORMAT_2 / file):
-            connection.execute(statement.encode())
-
-
-def _load(server: ServerProcess, numbers: range) -> None:
+def load(server: ServerProcess, numbers: range) -> None:
     """A COPY of some megabytes, which becomes sorted files."""
     with server.connect() as connection, connection.cursor().copy("COPY loaded FROM STDIN") as copy:
         copy.write("".join(f"{n}\t{n % 97}\t{chr(97 + n % 26) * 2000}\n" for n in numbers))
@@ -46,14 +40,14 @@ def main() -> None:
         backups.mkdir()
         (backups / "key").write_text(KEY, encoding="ascii")
         server.start()
-        _run(server, "made.sql")
-        _load(server, range(1, 1001))
+        run_file(server, FORMAT_2 / "made.sql")
+        load(server, range(1, 1001))
         _back_up(server, backups)
         server.stop()
         server.start()
-        _load(server, range(1001, 2501))
+        load(server, range(1001, 2501))
         command(server, "shard", "split", "--shard", "2")
-        _run(server, "changed.sql")
+        run_file(server, FORMAT_2 / "changed.sql")
         _back_up(server, backups)
         with server.connect() as connection:
             record_answers(connection, FORMAT_2)
