@@ -20,6 +20,7 @@ def summary(found: dict[str, Any]) -> Table:
     serving = found["serving_node"]
     table.add_row("health", found["summary"])
     table.add_row("cluster", f"{found['cluster']} ({found['cluster_id']})")
+    table.add_row("version", _version(found))
     table.add_row("controller", "nobody: read only" if serving is None else f"node {serving}")
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
     table.add_row("unavailable shards", str(found["unavailable_shards"]))
@@ -32,13 +33,19 @@ def summary(found: dict[str, Any]) -> Table:
     return table
 
 
+def _version(found: dict[str, Any]) -> str:
+    held = any(node["holds_version"] for node in found["nodes"])
+    return f"{found['cluster_version']}{', held by cluster.hold_version' if held else ''}"
+
+
 def nodes(found: dict[str, Any]) -> Table:
     """A line a node. A machine's further processes stand below its first one."""
-    table = _wide("node", "address", "state", "role", "alive", "ctrl", "holds", "leads", "silent")
+    table = _wide("node", "address", "release", "state", "role", "alive", "ctrl", "holds", "leads", "silent", gap=1)
     for machine, node in sorted(((node.get("machine", node["id"]), node) for node in found["nodes"]), key=_order):
         table.add_row(
             str(node["id"]) if machine == node["id"] else f"└ {node['id']}",
             node["address"],
+            node["version"] or "-",
             node["state"],
             "observer" if node.get("observer") else "voter",
             _yes(node["alive"]),
@@ -110,10 +117,10 @@ def events(found: dict[str, Any]) -> Table:
     return table
 
 
-def _wide(*headers: str) -> Table:
+def _wide(*headers: str, gap: int = 2) -> Table:
     """A table of so many columns that lines between them would not leave room for what is in them."""
     columns = [Column(header, no_wrap=True) for header in headers]
-    return Table(*columns, box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, 1, 0, 0))
+    return Table(*columns, box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, gap - 1, 0, 0))
 
 
 def _yes(value: bool) -> str:  # a cell

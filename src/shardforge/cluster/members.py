@@ -18,6 +18,7 @@ from shardforge.cluster.liveness import Sight
 from shardforge.errors import ConsensusError, QueryError, StorageError
 from shardforge.ids import NodeId
 from shardforge.keys import meta_key
+from shardforge.versions import OLDEST, ClusterVersion, newest_known_to
 
 ACTIVE = "active"
 DRAINING = "draining"
@@ -143,18 +144,18 @@ def admit(
     locality: str = "",
     machine: NodeId | None = None,
     process: int = 1,
+    needed: ClusterVersion = OLDEST,
 ) -> Member:
     """The record of a node that asks to join; an earlier one when the request was repeated.
 
     Raises: StorageError F0000 when the node has left or the id that it wants was given before, ConsensusError 55000
-    when its program is older than one that is in use, whose commands it might not know.
+    when its release does not know the cluster version that is `needed`.
     """
-    newest = max((m.version for m in present(members)), key=_release, default=version)
-    if _release(version) < _release(newest):
+    if newest_known_to(version) < needed:
         raise ConsensusError(
-            f"the node runs version {version}, but the cluster has nodes of version {newest}",
+            f"the node's release is too old for this cluster, which has version {needed.label}",
             "55000",
-            hint=f"Install version {newest} or newer.",
+            hint=f"Install release {needed.label} or newer.",
         )
     for member in members:
         if token and member.token == token:
@@ -225,8 +226,3 @@ def _existing(members: Sequence[Member], node: NodeId) -> Member:
         if member.id == node and member.state != LEFT:
             return member
     raise QueryError(f"there is no node {node} in the cluster", "42704")
-
-
-def _release(version: str) -> tuple[int, ...]:
-    """Major and minor of a version; members of before versions were noted have none."""
-    return tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())

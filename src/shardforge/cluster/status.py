@@ -14,7 +14,9 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.keys import without_values
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import Span
+from shardforge.shard.previous import release_of
 from shardforge.storage.space import Space
+from shardforge.versions import NEWEST, ClusterVersion
 
 HEALTHY = "healthy"
 DEGRADED = "degraded"
@@ -52,6 +54,7 @@ class NodeStatus(NamedTuple):
     space: Space | None = None
     repaired: Sequence[str] = ()
     """Damage on its disk that cost nothing."""
+    holds_version: bool = False
 
 
 class Known(NamedTuple):
@@ -78,6 +81,7 @@ def document(
     factor: int,
     events: Sequence[Mapping[str, Any]],
     machines_ever: int = 0,
+    version: ClusterVersion = NEWEST,
 ) -> dict[str, Any]:
     """The whole document."""
     alive = {figures.member.id for figures in nodes if figures.alive}
@@ -87,6 +91,7 @@ def document(
     found = {
         "cluster": name,
         "cluster_id": cluster_id,
+        "cluster_version": version.label,
         "serving_node": serving,
         "read_only": serving is None,
         "replication_factor": factor,
@@ -143,7 +148,8 @@ def _node(figures: NodeStatus) -> dict[str, Any]:
         "alive": figures.alive,
         "serving": figures.serving,
         "observer": member.observer,
-        "version": member.version,
+        "version": release_of(member.version),
+        "holds_version": figures.holds_version,
         "replicas": figures.replicas,
         "leaders": figures.leaders,
         "silent_seconds": round(figures.silent_seconds, 1),

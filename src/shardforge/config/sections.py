@@ -90,6 +90,13 @@ class ClusterConfig:
         "It then waits at most so long for pools to close their connections, before it ends them.",
         SYSTEM,
     )
+    hold_version: bool = key(
+        False,
+        values.flag,
+        "true or false",
+        "true: the cluster's version is not raised after an upgrade, so nodes can go back to the release before.",
+        SYSTEM,
+    )
     alter_system: bool = key(
         True,
         values.flag,

@@ -29,6 +29,7 @@ from shardforge.server.peer.opening import Standing
 from shardforge.shard.calls import NOTHING, Method
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.host import Host
+from shardforge.shard.previous import completed_status
 from shardforge.shard.replica import Replica
 from shardforge.sql.session.cluster import lock_view
 from shardforge.sql.session.commands import shard_view
@@ -89,7 +90,7 @@ class Operations:
                 answer = await self._calls.to(serving, STATUS, b"")
             except DatabaseError:
                 return self._own_status(None)
-            return cast("dict[str, Any]", json.loads(answer))
+            return completed_status(json.loads(answer))
         controller = self._controller()
         return self._own_status(serving, None if controller is None else await controller.look_now())
 
@@ -213,6 +214,7 @@ class Operations:
             self._live.now.replication.factor,
             [] if controller is None else list(controller.events),
             self._peering.book.machines_ever,
+            self._peering.gate.version,
         )
 
     def _shard_status(self, replica: Replica) -> ShardStatus:
@@ -244,6 +246,7 @@ class Operations:
                 host.lag_ms,
                 host.space if host.space.total else None,
                 host.repaired,
+                self._live.now.cluster.hold_version,
             )
         if controller is None:
             return NodeStatus(member, False, serving == member.id, 0, leaders, 0.0, 0.0)
@@ -260,6 +263,7 @@ class Operations:
             0.0 if report is None else report.lag_ms,
             None if report is None or not report.disk_bytes else report.space,
             () if report is None else report.repaired,
+            report is not None and report.holds_version,
         )
 
 

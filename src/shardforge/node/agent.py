@@ -1,15 +1,20 @@
 """A member's side of the cluster's controller: it reports, makes and removes replicas, and learns of the others.
 
 The controller asks; nothing here decides. The address book is kept in the data directory, so that a node that starts
-finds the others before any of them has spoken to it.
+finds the others before any of them has spoken to it. The cluster's version comes with the book, and is kept there too.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
+
+from msgspec.structs import replace
 
 from shardforge import __version__
+from shardforge.config.live import LiveConfig
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.meter import Meter
@@ -17,23 +22,26 @@ from shardforge.node.reports import (
     AddressBook,
     Drop,
     NodeReport,
+    Poll,
     report_of,
 )
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.shard.bootstrap import add_shards
-from shardforge.shard.calls import NOTHING, Calls, Method
+from shardforge.shard.calls import NOTHING, Calls, Method, pack, unpack
 from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.previous import REPORT_WITH_BOOK
 from shardforge.shard.services import ShardServices
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
 from shardforge.txn.shards.shardmap import NOBODY
+from shardforge.versions import Age, ClusterVersion, VersionState
 
 BELIEF_SECONDS = 3.0
 """How long a node without the meta shard believes that whoever asked it last is still the controller."""
 
-REPORT = Method("report", AddressBook, NodeReport, 1.0)
-"""Asks a node how it is, and tells it who the others are."""
+REPORT = Method("poll", Poll, NodeReport, 1.0, since=ClusterVersion.V0_4)
+"""Asks a node how it is, and tells it who the others are unless it knows."""
 CREATE = Method("create", list[ShardDescriptor], NOTHING, 10.0)
 """Asks a node to make room for replicas of shards, given without voters."""
 DROP = Method("drop", list[Drop], NOTHING, 10.0)
@@ -45,6 +53,8 @@ log = logging.getLogger("shardforge.cluster")
 class NodeAgent:
     """One node among others. `directory` None: in memory."""
 
+    release = __version__
+
     def __init__(
         self,
         services: ShardServices,
@@ -53,8 +63,18 @@ class NodeAgent:
         blocking: Blocking,
         clock: Clock,
         address: Callable[[], str],
-        locality: str = "",
+        live: LiveConfig,
+        version: VersionState,
     ) -> None:
+        """`version` is what the node's disk has."""
+        self.version = version
+        """It changes only when the change is durable."""
+        self.gate = services.host.gate
+        self.gate.version = version.version
+        self._live = live
+        self._written: VersionState | None = version
+        """None after a write that has failed, and may have happened."""
+        self._keeping_version = asyncio.Lock()
         self.book = AddressBook(0, NodeId(0), [])
         self._services = services
         self._host = host = services.host
@@ -65,7 +85,7 @@ class NodeAgent:
         self._clock = clock
         self.address = address
         """Where others reach this node."""
-        self.locality = locality
+        self.locality = live.now.cluster.locality
         """Where this node stands, as it is configured."""
         self.on_book: Callable[[], None] = lambda: None
         """Told when a controller has sent a newer book. A node without a vote learns so who leads."""
@@ -79,12 +99,29 @@ class NodeAgent:
         self.calls = Calls(host.node, network, self.leading_node)
         """How this node asks others, and itself."""
         self.calls.answer(REPORT, self._on_report)
+        self.calls.answer(REPORT_WITH_BOOK, self._on_report_with_book)
         self.calls.answer(CREATE, self._on_create)
         self.calls.answer(DROP, self._on_drop)
 
     def report(self) -> NodeReport:
         """This node's present report."""
-        return report_of(self._services, self._meter, self.address(), __version__, self.locality)
+        report = report_of(self._services, self._meter, self.address(), self.release, self.locality)
+        holds = self._live.now.cluster.hold_version
+        return replace(report, book=self.book.age, holds_version=holds, pinned_at=self.version.pinned_at)
+
+    async def report_from(self, node: NodeId, its_book: Age | None) -> NodeReport:
+        """Ask a node for its report, as the controller. It has this node's book afterwards, unless that is outdated.
+
+        `its_book` is the age of the book that the node is believed to have. Raises DatabaseError.
+        """
+        book = self.book
+        if not self.gate.allows(REPORT.since):
+            return unpack(await self.calls.to(node, REPORT_WITH_BOOK, pack(book)), NodeReport)
+        if its_book == book.age:
+            report = await self.calls.to(node, REPORT, Poll(book.age, None))
+            if report.book >= book.age:  # else it has restarted
+                return report
+        return await self.calls.to(node, REPORT, Poll(book.age, book))
 
     # ---- who the others are ----------------------------------------------------------------------
 
@@ -101,6 +138,7 @@ class NodeAgent:
 
     async def keep(self) -> None:
         """Write the address book down, where a start finds it."""
+        await self.keep_version()
         directory = self._directory
         if directory is None:
             return
@@ -115,6 +153,19 @@ class NodeAgent:
         )
         if identity != known:
             await self._blocking.run(lambda: directory.write_identity(identity))
+
+    async def keep_version(self) -> None:
+        """Write down what the book says of the cluster's version, and then act on it. Raises StorageError."""
+        async with self._keeping_version:
+            book, directory = self.book, self._directory
+            if not book.term:  # no controller has made it
+                return
+            state = self.version.following(book.cluster_version, book.proposed_version, book.age)
+            if state != self._written and directory is not None:
+                self._written = None
+                await self._blocking.run(lambda: directory.write_version(state))
+                self._written = state
+            self.version, self.gate.version = state, state.version
 
     def leading_node(self) -> NodeId | None:
         """The controller, as far as this node knows: the meta shard's leader, or the node that asked last."""
@@ -132,14 +183,24 @@ class NodeAgent:
 
     # ---- what the controller asks --------------------------------------------------------------
 
-    async def _on_report(self, book: AddressBook) -> NodeReport:
+    async def _on_report(self, poll: Poll) -> NodeReport:
+        book = self.book if poll.book is None and poll.age == self.book.age else poll.book
+        if book is None:
+            return self.report()
         if book.term >= self.book.term:  # the question of a former controller may come late
             self._asked_at = self._clock.monotonic_ns() / 1e9
         if book.age > self.book.age:
             self.learn(book)
             self.on_book()
             await self.keep()
+        else:
+            with suppress(StorageError):  # the disk failed when the book came, and the next question tries again
+                await self.keep_version()
         return self.report()
+
+    async def _on_report_with_book(self, body: bytes) -> bytes:
+        book = unpack(body, AddressBook)
+        return pack(await self._on_report(Poll(book.age, book)))
 
     async def _on_create(self, wanted: list[ShardDescriptor]) -> None:
         """Make room for replicas that are not here. Raises StorageError."""

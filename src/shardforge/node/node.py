@@ -62,6 +62,7 @@ from shardforge.storage.process_folders import require_whole
 from shardforge.telemetry import Telemetry
 from shardforge.txn.hosts import open_host
 from shardforge.txn.store import Store
+from shardforge.versions import ClusterVersion
 
 DRAIN_SECONDS = 8.0
 """How long running statements may go on when a node stops. Where other nodes can take its clients, it waits less."""
@@ -203,6 +204,7 @@ class Node:
             NodeId(0) if known is None else self.id, "" if known is None else known.cluster_id, self._random
         )
         tcp.own_address, tcp.trusts = self._address, self._trusts
+        tcp.cluster_version = self._cluster_version
         tcp.own_problem = lambda: reloader.certificates.problem(self.clock.wall_us())
         if known is None and not self._seeds and self._listening_since is None:
             known = local.found(tcp, founding.cluster_id)
@@ -243,7 +245,8 @@ class Node:
             self._blocking,
             self.clock,
             self._address,
-            config.cluster.locality,
+            self.live,
+            local.version(founder=identity.founder),
         )
         if local.book is not None:
             self.peering.learn(local.book)
@@ -334,6 +337,9 @@ class Node:
             required = self.config.security.require_cluster_key
             member = bool(self.network.cluster_id)
             self.network.use_key(ClusterKey(key.secret if required or member else "", key.required and required))
+
+    def _cluster_version(self) -> ClusterVersion:
+        return self._local.version(founder=False).version if self.peering is None else self.peering.gate.version
 
     def _nodes(self) -> list[NodeId]:
         """All nodes that this one knows of, itself included."""

@@ -179,7 +179,8 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
         if home.shard(shard.id).path.exists():
             home.put_aside(shard.id, "no replica of the shard was whole")
         home.create_shard(metadata_of(replace(shard, voters=(node,))))
-    home.found_new_cluster()
+    # A pin counts as a raise: the meta shard may lack its last entries, and other shards may hold new forms already.
+    home.found_new_cluster(max(directory.version.pinned for directory in survey.given))
     for directory in survey.given:
         if directory.path in process_folders.further_folders(home.path).values():
             # The first process has its shards now. Damaged files may be all that is left of a shard, so these stay.

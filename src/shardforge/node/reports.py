@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from shardforge.cluster.members import Member
+from shardforge.cluster.upgrade import Stance
 from shardforge.cluster.usage import ProcessUse, ShardUse
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.meter import Meter
@@ -15,6 +16,7 @@ from shardforge.raft.messages import ConfState
 from shardforge.shard.services import ShardServices
 from shardforge.storage.space import Pressure, Space
 from shardforge.txn.shards.shardmap import NOBODY
+from shardforge.versions import OLDEST, Age
 
 
 class ShardReport(msgspec.Struct, frozen=True, array_like=True):
@@ -59,6 +61,16 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     repaired: list[str] = []
     """Damage on its disk that cost nothing, since it started."""
     use: ProcessUse = ProcessUse()
+    book: Age = (0, 0)
+    """The age of the address book that it has."""
+    holds_version: bool = False
+    pinned_at: Age = (0, 0)
+    """See `VersionState`. The pin is on its disk."""
+
+    @property
+    def stance(self) -> Stance:
+        """What counts for a raise of the cluster's version."""
+        return Stance(self.version, self.holds_version, self.pinned_at)
 
     @property
     def space(self) -> Space:
@@ -79,6 +91,9 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
     machines: dict[NodeId, NodeId] = {}
     """The first process of each further one's machine."""
     machines_ever: int = 0
+    cluster_version: int = OLDEST
+    proposed_version: int = 0
+    """The version that the cluster gets when all members have pinned their directories; 0 outside a raise."""
 
     @property
     def members(self) -> list[Member]:
@@ -86,9 +101,17 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
         return [Member(n, at, observer=n in self.observers, machine=self.machines.get(n)) for n, at in self.nodes]
 
     @property
-    def age(self) -> tuple[int, int]:
+    def age(self) -> Age:
         """The larger, the newer."""
         return self.term, self.version
+
+
+class Poll(msgspec.Struct, frozen=True, array_like=True):
+    """The controller's question for a report. The book is large, so it goes only to a node that lacks it."""
+
+    age: Age
+    """That of the controller's book."""
+    book: AddressBook | None
 
 
 class Drop(msgspec.Struct, frozen=True, array_like=True):

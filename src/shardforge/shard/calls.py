@@ -20,6 +20,7 @@ import msgspec
 from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, Network
+from shardforge.versions import OLDEST, ClusterVersion
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -35,6 +36,8 @@ class Method(NamedTuple, Generic[A, R]):
     gives: type[R]
     seconds: float = CALL_SECONDS
     """How long a caller waits for the answer."""
+    since: ClusterVersion = OLDEST
+    """Nobody may call it before the gate allows this version."""
 
 
 class Calls:

@@ -37,6 +37,7 @@ from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import CacheMemory
 from shardforge.storage.space import Pressure, Space
+from shardforge.versions import VersionGate
 
 FilesOf = Callable[[ShardDescriptor], ShardFiles]
 
@@ -72,6 +73,7 @@ class Host:
         on_failure: Callable[[Replica, Exception], None],
     ) -> None:
         self.node = node
+        self.gate = VersionGate()
         self.counters = LogCounters()
         self.snapshots = SnapshotCounters()
         self.lost: dict[ShardId, DamageError] = {}

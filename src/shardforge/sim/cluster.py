@@ -41,6 +41,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.telemetry import Telemetry
 from shardforge.txn.hosts import replica_options
 from shardforge.txn.store import Store
+from shardforge.versions import NEWEST, ClusterVersion, VersionState
 
 T = TypeVar("T")
 
@@ -114,12 +115,14 @@ class SimNode:
         shards: Sequence[ShardDescriptor] = (),
         settings: Settings = SETTINGS,
         configure: Callable[[Config], Config] = lambda config: config,
+        version: ClusterVersion = NEWEST,
     ) -> None:
         """Node `number` of `nodes`, the last `observers` of which never vote.
 
         `streaming`: every transaction is so large that its writes do not wait for its commit.
         `analyzing`: statistics are renewed in the background.
         `shards`: the cluster begins with these, each on its voters.
+        `version`: the cluster begins at this one.
         """
         self.id = NodeId(number)
         self.host: Host | None = None
@@ -128,6 +131,9 @@ class SimNode:
         """Replicas that stopped, and why."""
         self.key = ClusterKey()
         """The cluster key on the node's disk."""
+        self.agent = NodeAgent
+        """It stands for the release that is installed, from the next start on."""
+        self._kept_version = VersionState.at(version)
         self.on_key: Callable[[], None] = lambda: None
         self._world = world
         self._config = configure(_config(asynchronous=asynchronous, streaming=streaming, analyzing=analyzing))
@@ -199,6 +205,11 @@ class SimNode:
         return None if self.serving is None else self.serving.controller
 
     @property
+    def version(self) -> VersionState:
+        """The cluster's version on the node's disk."""
+        return self._kept_version if self._peering is None or not self.running else self._peering.version
+
+    @property
     def serves(self) -> bool:
         """Whether it takes writes."""
         return self.sessions.connected.serves
@@ -258,9 +269,11 @@ class SimNode:
         services = ShardServices(
             host, network, self._everyone.keys, self.clock, blocking, retention_us, read_remote_filter
         )
-        self._peering = NodeAgent(services, None, network, blocking, self.clock, lambda: self._everyone[self.id])
+        live, address = self.sessions.connected.live, self._everyone[self.id]
+        version = self._kept_version
+        self._peering = self.agent(services, None, network, blocking, self.clock, lambda: address, live, version)
         self.serving = TermRunner(
-            self.sessions.connected.live,
+            live,
             services,
             self._peering,
             self.sessions,
@@ -307,7 +320,7 @@ class SimNode:
         self._world.resume(self.id)  # a process that stands still can be killed
         sessions = self.sessions.kill()
         host.kill()
-        self._locks_lost_before = self.locks_lost
+        self._locks_lost_before, self._kept_version = self.locks_lost, self.version
         self.host = self.serving = None
         dying = asyncio.create_task(_clear_up(serving, sessions))
         self._dying.add(dying)

@@ -40,11 +40,13 @@ from shardforge.storage.files import Files, OsFiles, failure, write_whole
 from shardforge.storage.flat_toml import Value, as_toml
 from shardforge.storage.rocksdb.engine_folders import DATA, interrupted, put_in_place
 from shardforge.storage.space import Disk
+from shardforge.versions import NEWEST, OLDEST, ClusterVersion, VersionState
 
-FORMAT_VERSION: Final = 3
-"""The newest that is known. In format 3, logs hold roll calls and rosters.
-From format 2 on, metadata.toml names the engine's folder, and logs tell where a write began. A
-shard gets it when it is opened; cluster.toml and node.toml are as in format 1."""
+FORMAT_VERSION: Final = int(NEWEST)
+"""The newest that is known. From format 4 on, a directory's format follows the cluster's version, in node.toml."""
+_SHARD_FORMAT: Final = 3
+"""A shard gets it when it is opened. In format 3, logs hold roll calls and rosters.
+From format 2 on, metadata.toml names the engine's folder, and logs tell where a write began."""
 _OURS: Final = frozenset(("cluster", "shards", "logs", "former", "lost+found"))
 _LEFTOVERS: Final = (".draft", ".removed")
 _COPY: Final = ".copy"
@@ -188,12 +190,7 @@ class DataDirectory:
         self._remove_leftovers()
         if not self._cluster_file.exists():
             cluster_id = joined or str(uuid.uuid4())
-            mine: dict[str, Value] = {
-                "node_id": node_id,
-                "cluster_id": cluster_id,
-                "founder": int(not joined),
-            }
-            self._write(self._node_file, mine)
+            self.write_own_ids(node_id, cluster_id, VersionState.at(OLDEST if joined else NEWEST), founder=not joined)
             if key[0]:
                 self.write_key(*key)  # before cluster.toml: a member without its key could reach nobody
             self.write_identity(ClusterIdentity(cluster_id, cluster_name, (node_id,)))
@@ -271,19 +268,34 @@ class DataDirectory:
         """Replace key.toml."""
         self._write(self.path / "cluster" / "key.toml", {"secret": secret, "required": int(required)})
 
-    def write_own_ids(self, node_id: int, cluster_id: str) -> None:
-        """Replace node.toml, of a node that makes no shards."""
-        self._write(self._node_file, {"node_id": node_id, "cluster_id": cluster_id, "founder": 0})
+    @property
+    def version(self) -> VersionState:
+        """The cluster's version, as node.toml has it."""
+        node = self._read(self._node_file)
+        pinned, at = ClusterVersion(max(node["format_version"], OLDEST)), node.get("pinned_at", (0, 0))
+        return VersionState(ClusterVersion(node.get("cluster_version", OLDEST)), pinned, (at[0], at[1]))
+
+    def write_version(self, version: VersionState) -> None:
+        """Note the cluster's version. Releases that lack the pinned one refuse the directory from here on."""
+        with self._writing:
+            self.write_own_ids(*self.own_ids, version, founder=self.node.founder)
+
+    def write_own_ids(self, node_id: int, cluster_id: str, version: VersionState, *, founder: bool = False) -> None:
+        """Replace node.toml. Only a `founder` makes shards."""
+        ids: dict[str, Value] = {"node_id": node_id, "cluster_id": cluster_id, "founder": int(founder)}
+        state: dict[str, Value] = {"cluster_version": int(version.version), "pinned_at": version.pinned_at}
+        self._write(self._node_file, ids | state, int(version.pinned))
 
     def found_no_more(self) -> None:
         """Note that shards are the cluster's to give and to take: a start without any makes none."""
-        if self._read(self._node_file).get("founder", 1):
-            self.write_own_ids(*self.own_ids)
+        with self._writing:
+            if self._read(self._node_file).get("founder", 1):
+                self.write_own_ids(*self.own_ids, self.version)
 
-    def found_new_cluster(self) -> None:
+    def found_new_cluster(self, version: ClusterVersion) -> None:
         """Make the node the only one known of a cluster with another id, to which nobody else belongs."""
         node, name, cluster_id = self.own_ids[0], self.identity.name, str(uuid.uuid4())
-        self.write_own_ids(node, cluster_id)
+        self.write_own_ids(node, cluster_id, VersionState.at(version))
         self.write_identity(ClusterIdentity(cluster_id, name, (node,)))
 
     def retire(self) -> Path:
@@ -423,7 +435,7 @@ class DataDirectory:
         metadata = self.read_metadata(shard_id)
         if metadata.data != DATA:
             put_in_place(self._files, path / metadata.data)
-        if metadata.data != DATA or self._read(self.shard(shard_id).metadata)["format_version"] < FORMAT_VERSION:
+        if metadata.data != DATA or self._read(self.shard(shard_id).metadata)["format_version"] < _SHARD_FORMAT:
             self.use_folder(path / DATA, installing=metadata.installing)
         return path / DATA, metadata.installing
 
@@ -443,7 +455,7 @@ class DataDirectory:
             "data": metadata.data,
             "installing": int(metadata.installing),
         }
-        self._write(folder.metadata, values, FORMAT_VERSION)
+        self._write(folder.metadata, values, _SHARD_FORMAT)
 
     # ---- files -----------------------------------------------------------------------------------
 

@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import OsFiles
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
+from shardforge.versions import NEWEST, OLDEST, VersionState
 
 T = TypeVar("T")
 
@@ -45,7 +46,8 @@ def make_identity_anew(path: Path, cluster_name: str, node_id: int) -> str:
         if own is not None:
             directory.write_identity(ClusterIdentity(own[1], cluster_name, (own[0],)))
         elif cluster is not None:
-            directory.write_own_ids(node_id or next(iter(replicas), 1), cluster.cluster_id)
+            unknown = VersionState(OLDEST, NEWEST)  # safe both ways, until the meta shard tells the version
+            directory.write_own_ids(node_id or next(iter(replicas), 1), cluster.cluster_id, unknown)
         else:
             raise DamageError(damage.message, detail="So are its copy and node.toml.", hint=_ALONE)
     finally:

@@ -16,6 +16,7 @@ FOUND: dict[str, Any] = {
         {
             "id": 12,
             "address": "192.168.100.100:5432",
+            "version": "0.4.0",
             "state": "leaving",
             "observer": True,
             "alive": True,
@@ -52,7 +53,7 @@ def shown(table: Table) -> list[list[str]]:
 def test_a_line_is_a_line_and_nothing_is_cut_off(kind: str) -> None:
     header, row = shown(getattr(cluster_tables, kind)(FOUND))
     cells = {
-        "nodes": "12 192.168.100.100:5432 leaving observer yes no 12 10 12.5 s",
+        "nodes": "12 192.168.100.100:5432 0.4.0 leaving observer yes no 12 10 12.5 s",
         "shards": "12 12 10,11,12 7 123 123456789 12345 12345.7 yes",
     }
     assert row == cells[kind].split()

@@ -12,7 +12,7 @@ from shardforge.ids import NodeId
 from shardforge.node.agent import REPORT
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.membership.address import ANNOUNCE, Announcement
-from shardforge.node.reports import AddressBook
+from shardforge.node.reports import AddressBook, Poll
 from shardforge.shard.calls import pack, unpack
 from tests.asynchronous import given_by
 from tests.three_nodes import Three, on_three, until
@@ -95,7 +95,7 @@ async def test_the_late_question_of_one_that_served_changes_nobody_s_mind(three:
     assert serving.peering is not None
     book = serving.peering.book
     late = AddressBook(book.version + 10**9, before.id, book.nodes, term=book.term - 1)
-    body = pack(late)
+    body = pack(Poll(late.age, late))
     for node in nodes:
         if node is not before:
             await three.fabric.nodes[before.id].call(node.id, REPORT.name, body, 5)

@@ -286,8 +286,9 @@ def test_metrics_named_exist() -> None:
 
 
 def test_the_version_is_the_same_everywhere() -> None:
-    project = tomllib.loads(read("pyproject.toml"))["project"]
-    assert project["version"] == __version__
+    assert tomllib.loads(read("pyproject.toml"))["tool"]["hatch"]["version"]["path"] == "src/shardforge/__init__.py"
+    assert f'appVersion: "{__version__}"' in read("deploy", "helm", "shardforge", "Chart.yaml")
+    assert f"image: shardforge:{__version__}" in read("deploy", "helm", "shardforge", "values.yaml")
     assert re.search(rf"^## {re.escape(__version__)}\b", read("CHANGELOG.md"), re.MULTILINE)
 
 

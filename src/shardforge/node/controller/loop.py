@@ -50,6 +50,7 @@ from shardforge.node.controller.replicas import ReplicaKeeper
 from shardforge.node.controller.shard_map import ShardMap
 from shardforge.node.controller.shard_moves import ShardMoves
 from shardforge.node.controller.splits import ShardSplitter
+from shardforge.node.controller.version import VersionRaiser
 from shardforge.node.membership.rows import MemberRows
 from shardforge.node.reports import (
     AddressBook,
@@ -61,6 +62,7 @@ from shardforge.shard.replica import Replica
 from shardforge.storage.space import Pressure
 from shardforge.txn.shards.controller_term import ControllerTerm
 from shardforge.txn.store import Store
+from shardforge.versions import NEWEST, ClusterVersion
 
 ROUND_SECONDS = 0.5
 HURRY_SECONDS = 0.05
@@ -109,6 +111,7 @@ class ClusterController:
         self._host = host
         self._peering = peering
         self._rows = MemberRows(term)
+        self._raiser = VersionRaiser(self._rows, self._publish, lambda: peering.book.age)
         self._authority = store.services.authority
         self._clock = clock
         self._settings = settings
@@ -182,11 +185,13 @@ class ClusterController:
     ) -> None:
         """Learn who the members are; before anybody was noted the founders, some as observers. Raises DatabaseError."""
         await self.map.load()
-        self.members = await self._rows.load()
+        self.members, stored = await self._rows.load()
+        self._raiser.version = max(stored, self._peering.gate.version)  # a new or a salvaged meta shard lacks the row
         now_us = self._clock.wall_us()
-        if not self.members:
-            # All at once: who is not in the address book is not spoken to, and could not acknowledge the next.
-            await self._put(*(Member(n, at, ACTIVE, "", version, now_us, n in observers) for n, at in founders.items()))
+        # All at once: who is not in the address book is not spoken to, and could not acknowledge the next.
+        first = [Member(n, at, ACTIVE, "", version, now_us, n in observers) for n, at in founders.items()]
+        unstored = self._raiser.version if self._raiser.version > stored else None
+        await self._put(*([] if self.members else first), version=unstored)
         [own] = [member for member in self.members if member.id == self._host.node]
         here = self._peering.locality
         await self._put(replace(own, address=address, version=version, locality=here))
@@ -201,11 +206,11 @@ class ClusterController:
             task.cancel()
         return tasks
 
-    async def _put(self, *members: Member) -> None:
+    async def _put(self, *members: Member, version: ClusterVersion | None = None) -> None:
         changed = [member for member in members if member not in self.members]
-        if not changed:
+        if not changed and version is None:
             return
-        await self._rows.put(changed)
+        await self._rows.put(changed, version)
         ids = {member.id for member in changed}
         self.members = [m for m in self.members if m.id not in ids] + changed
         await self._publish()
@@ -216,7 +221,9 @@ class ClusterController:
         version = max(self._clock.wall_us(), self._peering.book.version + 1)
         machines = {member.id: member.machine for member in present(self.members) if member.machine}
         ever = machines_ever(self.members)
-        self._peering.learn(AddressBook(version, self._host.node, nodes, observers, self._term, machines, ever))
+        book = AddressBook(version, self._host.node, nodes, observers, self._term, machines, ever)
+        raiser = self._raiser
+        self._peering.learn(replace(book, cluster_version=raiser.version, proposed_version=raiser.proposed or 0))
         self._ask_all()  # at once, because leaders answer a newcomer only when they have its address
         await self._peering.keep()
         self._changed.set()
@@ -248,6 +255,7 @@ class ClusterController:
                 locality=locality,
                 machine=machine,
                 process=process,
+                needed=self._raiser.needed,
             )
             gone = superseded(self.members, member)
             former = former_selves(self.members, member) if reached else []
@@ -324,9 +332,10 @@ class ClusterController:
 
     async def _report_of(self, node: NodeId) -> NodeReport:
         """A node's report. It is asked again at once if the address book has changed meanwhile."""
+        last = None if node in self._unheard else self.reports.get(node)
         while True:
             book = self._peering.book
-            report = await self._peering.calls.to(node, REPORT, book)
+            report = await self._peering.report_from(node, None if last is None else last.book)
             if book is self._peering.book:
                 return report
 
@@ -371,6 +380,15 @@ class ClusterController:
                     now = replace(member, address=address, version=version, locality=locality)
                     await self._put(now)
 
+    async def _raise_version(self) -> None:
+        """Take the next step towards the newest version that all members know."""
+        await self._peering.keep_version()  # in case this node's disk failed when the book was made
+        if self._raiser.version < NEWEST:
+            async with self._changing:
+                stances = {node: report.stance for node, report in self._told().items()}
+                if await self._raiser.step(self.members, stances, self.sight().alive):
+                    self.event(f"the cluster's version is raised to {self._raiser.version.label}")
+
     # ---- where replicas belong -------------------------------------------------------------------
 
     async def run(self) -> None:
@@ -385,6 +403,7 @@ class ClusterController:
                 await asyncio.wait(awaited, timeout=STEP_SECONDS)
             try:
                 await self._round()
+                await self._raise_version()
             except DatabaseError as error:
                 log.warning("the cluster could not be looked after: %s", error)
             await self._clock.sleep(min(self._pause(), SECONDS_A_SHARD * len(self.map.shards)))

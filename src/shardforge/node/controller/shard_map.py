@@ -102,8 +102,10 @@ class ShardMap:
 
     async def load(self) -> None:
         """Read the rows."""
-        self.rows = {row.id: row for row in map(shardmap.decode_row, await self._term.read(shardmap.SHARDS_START))}
-        self._next_id = max(map(int.from_bytes, await self._term.read(NEXT_ID)), default=0)
+        [rows] = await self._term.read(shardmap.SHARDS_START)
+        self.rows = {row.id: row for row in map(shardmap.decode_row, rows)}
+        [next_ids] = await self._term.read(NEXT_ID)
+        self._next_id = max(map(int.from_bytes, next_ids), default=0)
         self._seed()
 
     def _seed(self) -> None:

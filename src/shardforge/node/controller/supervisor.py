@@ -11,7 +11,6 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
-from shardforge import __version__
 from shardforge.cluster.plan import Settings
 from shardforge.config.live import LiveConfig
 from shardforge.errors import DatabaseError
@@ -101,7 +100,7 @@ class Supervisor:
         founders, address = self._founders, self._peering.address()
         while self.controller is None:
             try:
-                await controller.begin(founders.addresses, address, __version__, founders.observers)
+                await controller.begin(founders.addresses, address, self._peering.release, founders.observers)
                 self.controller = controller
             except DatabaseError as error:
                 log.warning("the cluster is not looked after yet: %s", error)

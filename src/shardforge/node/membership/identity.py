@@ -26,6 +26,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.layout import DataDirectory, NodeIdentity
 from shardforge.storage.lost_identity import make_identity_anew
 from shardforge.storage.process_folders import further_folders, number_of
+from shardforge.versions import NEWEST, OLDEST, VersionState
 
 log = logging.getLogger("shardforge.node")
 
@@ -71,6 +72,10 @@ class LocalIdentity:
     def stored_members(self) -> tuple[int, ...]:
         """The members that the data directory knows of."""
         return () if self.directory is None else self.directory.identity.members
+
+    def version(self, *, founder: bool) -> VersionState:
+        """The cluster's version as the node's disk has it. A node in memory that has joined learns it from its book."""
+        return VersionState.at(NEWEST if founder else OLDEST) if self.directory is None else self.directory.version
 
     def stored_address(self) -> str:
         """The address that the others last had of this node, or ""."""

@@ -1,8 +1,9 @@
-"""The members' rows in the meta shard, read and written by transactions."""
+"""The members' rows and the cluster's version in the meta shard, read and written by transactions."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from shardforge.cluster.members import (
     MEMBERS_START,
@@ -12,7 +13,12 @@ from shardforge.cluster.members import (
     like_its_machine,
     member_key,
 )
+from shardforge.keys import meta_key
+from shardforge.shard.calls import pack, unpack
 from shardforge.txn.shards.controller_term import ControllerTerm
+from shardforge.versions import OLDEST, ClusterVersion
+
+VERSION_ROW: Final = meta_key("cluster", "version")
 
 
 class MemberRows:
@@ -21,11 +27,14 @@ class MemberRows:
     def __init__(self, term: ControllerTerm) -> None:
         self._term = term
 
-    async def load(self) -> list[Member]:
-        """All members, those that have left included."""
-        members = [decode_member(value) for value in await self._term.read(MEMBERS_START)]
-        return [like_its_machine(member, members) for member in members]
+    async def load(self) -> tuple[list[Member], ClusterVersion]:
+        """All members, those that have left included, and the cluster's version."""
+        rows, versions = await self._term.read(MEMBERS_START, VERSION_ROW)
+        members = [decode_member(value) for value in rows]
+        version = unpack(versions[0], ClusterVersion) if versions else OLDEST
+        return [like_its_machine(member, members) for member in members], version
 
-    async def put(self, members: Sequence[Member]) -> None:
-        """Write members, all or none. Raises TransactionError."""
-        await self._term.write({member_key(member.id): encode_member(member) for member in members})
+    async def put(self, members: Sequence[Member], version: ClusterVersion | None = None) -> None:
+        """Write members, and a new version of the cluster, all or none. Raises TransactionError."""
+        rows = {member_key(member.id): encode_member(member) for member in members}
+        await self._term.write(rows if version is None else rows | {VERSION_ROW: pack(version)})

@@ -25,6 +25,7 @@ from shardforge.errors import (
     TransactionError,
 )
 from shardforge.server.peer.frames import HELLO, REFUSAL, Frame, frame, malformed
+from shardforge.versions import NEWEST, OLDEST, ClusterVersion
 
 MAGIC = b"SFPEER1\n"
 TLS = b"T"
@@ -33,9 +34,9 @@ REFUSED = b"R"
 """After the magic: the byte of whoever dials (`TLS` or `CLEAR`), answered with the same byte, or `REFUSED`."""
 OPENING_BYTES = len(MAGIC) + 1
 
-LOWEST_VERSION = 3
-HIGHEST_VERSION = 3
-"""Up to version 2, one node held the locks and commits of all. Such nodes cannot work together with these."""
+LOWEST_VERSION = int(OLDEST)
+HIGHEST_VERSION = int(NEWEST)
+"""Members speak nothing below their cluster's version. Up to version 2, one node held the locks and commits of all."""
 
 HELLO_BYTES_MAX = 64 * 1024
 """More than this is not read from a node that has not said who it is."""
@@ -73,6 +74,13 @@ def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[b
 
 def check_versions(mine: Hello, theirs: Hello) -> None:
     """Raise NetworkError 08P01 when the two have no version of the protocol in common."""
+    if LOWEST_VERSION <= theirs.highest < mine.lowest:
+        version = ClusterVersion(mine.lowest).label
+        raise NetworkError(
+            f"the release of node {theirs.node} is too old for its cluster, which has version {version}: "
+            f"install release {version} or newer there",
+            "08P01",
+        )
     if max(mine.lowest, theirs.lowest) > min(mine.highest, theirs.highest):
         raise NetworkError(
             f"node {theirs.node} speaks versions {theirs.lowest} to {theirs.highest} of the protocol between nodes, "

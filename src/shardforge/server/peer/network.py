@@ -29,6 +29,7 @@ from shardforge.server.peer.incoming import Handlers, Incoming, StrangerHandler,
 from shardforge.server.peer.opening import Dialled, Handshake, Standing, answer, authenticated, dial, tune
 from shardforge.server.peer.outgoing import QUEUE_BYTES_MAX, Peer
 from shardforge.server.tls import PeerContexts
+from shardforge.versions import OLDEST, ClusterVersion
 
 KEY_HINT = (
     "`shardforge cluster key --data-dir DIR` prints the key on the machine of a member."
@@ -60,6 +61,8 @@ class PeerNetwork:
         self.own_problem: Callable[[], str] = lambda: ""
         """Says what is wrong with this node's certificate."""
         self.own_address: Callable[[], str] = lambda: ""
+        self.cluster_version: Callable[[], ClusterVersion] = lambda: OLDEST
+        """Members whose releases do not know it are refused."""
         self.trusts: Callable[[asyncio.BaseTransport], bool] = lambda transport: False
         """Says whether a caller without a key is an operator all the same."""
         self.callers: set[str] = set()
@@ -240,7 +243,7 @@ class PeerNetwork:
     # ---- dialling --------------------------------------------------------------------------------
 
     async def _dial(self, node: NodeId, address: str) -> Handshake:
-        hello = Hello(self.cluster_id, self.node, address=self.own_address())
+        hello = Hello(self.cluster_id, self.node, self.cluster_version(), address=self.own_address())
         handshake, theirs, proven, _ = await self._dialled(address, node, hello, self._key.secret)
         if theirs.node != node or theirs.cluster_id != self.cluster_id:
             handshake.transport.abort()
@@ -297,7 +300,8 @@ class PeerNetwork:
             self._peers[NodeId(theirs.node)].hurry()
 
     def _judge(self, hello: Hello, standing: Standing) -> None:
-        codec.check_versions(Hello(self.cluster_id, self.node), hello)
+        lowest = self.cluster_version() if hello.cluster_id else OLDEST  # commands of the release before still work
+        codec.check_versions(Hello(self.cluster_id, self.node, lowest), hello)
         if self._closed:
             raise NetworkError(f"node {self.node} is stopping", "57P01")
         if not self.cluster_id and hello.cluster_id:

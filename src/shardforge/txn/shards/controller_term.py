@@ -29,11 +29,14 @@ class ControllerTerm:
         self._store = store
         self._clock = clock
 
-    async def read(self, prefix: bytes) -> list[bytes]:
-        """The values of the rows whose keys begin so."""
+    async def read(self, *prefixes: bytes) -> list[list[bytes]]:
+        """For each prefix, the values of the rows whose keys begin so."""
 
-        async def scan(transaction: Transaction) -> list[bytes]:
-            return [value async for rows in transaction.scan(prefix, prefix_end(prefix)) for _, value in rows]
+        async def scan(transaction: Transaction) -> list[list[bytes]]:
+            return [
+                [value async for rows in transaction.scan(prefix, prefix_end(prefix)) for _, value in rows]
+                for prefix in prefixes
+            ]
 
         await self.write({})
         return await transact(self._store.coordinator, scan)

@@ -14,6 +14,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
+from shardforge import __version__
 from shardforge.client import AsyncClient, connect_async
 from shardforge.errors import TransactionError
 from shardforge.node import Node
@@ -129,7 +130,7 @@ async def test_the_cluster_is_told_and_changed() -> None:
         assert (await failure(client.leave(9))).message == "there is no node 9 in the cluster"
         async with grpc.aio.insecure_channel(f"127.0.0.1:{node.address[1]}") as channel:
             stub = pb_grpc.DatabaseServiceStub(channel)
-            request = pb.JoinClusterRequest(token="t", address="127.0.0.1:1", version="0.1.0")
+            request = pb.JoinClusterRequest(token="t", address="127.0.0.1:1", version=__version__)
             joined = await stub.JoinCluster(request)
             assert (joined.node_id, joined.cluster_name) == (2, "shardforge")
             assert (await stub.JoinCluster(request)).node_id == 2, "asked again"

@@ -15,6 +15,7 @@ from shardforge.ids import NodeId
 from shardforge.server.peer import codec, frames, incoming, outgoing
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.opening import Standing, dial
+from shardforge.versions import NEWEST, OLDEST
 from tests.peers import LOOPS, Authority, Member, members, until
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
@@ -293,6 +294,16 @@ async def test_a_node_of_an_earlier_release_is_told_how_to_upgrade(loop: str) ->
         assert error.sqlstate == "08P01"
         assert "node 2 speaks versions 1 to 2" in error.message
         assert "stop all nodes" in error.message
+
+
+async def test_after_a_raise_the_previous_release_is_refused_as_a_member_but_not_as_a_command(loop: str) -> None:
+    async with members(1) as [one]:
+        member, command = codec.Hello(one.network.cluster_id, 2, OLDEST, OLDEST), codec.Hello("", 0, OLDEST, OLDEST)
+        (await dial(one.address, 1, member, None, "")).handshake.transport.abort()
+        one.network.cluster_version = lambda: NEWEST
+        (await dial(one.address, 0, command, None, "")).handshake.transport.abort()
+        error = await failure_of(dial(one.address, 1, member, None, ""))
+        assert f"the release of node 2 is too old for its cluster, which has version {NEWEST.label}" in error.message
 
 
 async def test_another_node_at_the_address_is_not_believed(loop: str) -> None:

@@ -14,6 +14,8 @@ export function showHealth(health, sentence) {
 export function showOverview(status) {
   showHealth(status.health, status.summary);
   setText($("#cluster"), status.cluster);
+  const held = status.nodes.some((node) => node.holds_version) ? ", held by cluster.hold_version" : "";
+  setText($("#version"), `Cluster version ${status.cluster_version}${held}`);
   setText($("#user"), status.user);
   $("#nodes .cards").classList.toggle("many", status.shards.length > NUMBERED_SHARDS_MAX);
   showRows($("#nodes .cards"), status.nodes, (node) => node.id, newCard, (card, node) => showNode(card, node, status));
@@ -51,6 +53,7 @@ function showNode(card, node, status) {
   setText($(".state", card), node.alive ? role : "does not answer");
   const facts = [
     node.address,
+    node.version && `release ${node.version}`,
     node.locality,
     node.machine !== node.id && `a process of node ${node.machine}`,
     node.alive && node.disk && `${bytes(node.disk_free_bytes)} free`,

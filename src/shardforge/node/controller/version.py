@@ -1,0 +1,50 @@
+"""The controller's work of raising the cluster's version, by the rules of `cluster.upgrade`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+
+from shardforge.cluster.members import Member
+from shardforge.cluster.upgrade import Stance, agreed, all_pinned
+from shardforge.ids import NodeId
+from shardforge.node.membership.rows import MemberRows
+from shardforge.versions import OLDEST, Age, ClusterVersion
+
+
+class VersionRaiser:
+    """One controller's. Its books carry `version` and `proposed` to the members."""
+
+    def __init__(self, rows: MemberRows, publish: Callable[[], Awaitable[None]], age: Callable[[], Age]) -> None:
+        """`publish` makes a new book, and `age` is that of the newest."""
+        self.version = OLDEST
+        self.proposed: ClusterVersion | None = None
+        self._rows = rows
+        self._publish = publish
+        self._age = age
+        self._proposed_at: Age = (0, 0)
+        self._decided = False
+        """Whether the row was sent for writing. A write that has failed may have happened, so the pins must stay."""
+
+    @property
+    def needed(self) -> ClusterVersion:
+        """The version that a newcomer has to know."""
+        return self.proposed or self.version
+
+    async def step(
+        self, members: Sequence[Member], stances: Mapping[NodeId, Stance], alive: Collection[NodeId]
+    ) -> bool:
+        """Propose, withdraw or raise; whether it has raised. Nobody may join meanwhile. Raises DatabaseError."""
+        accepted = agreed(members, stances, alive)
+        wanted = accepted if accepted > self.version else None
+        if wanted != self.proposed and not self._decided:
+            term, number = self._age()
+            self.proposed, self._proposed_at = wanted, (term, number + 1)
+            await self._publish()
+            return False
+        if self.proposed is None or not (self._decided or all_pinned(members, stances, self._proposed_at)):
+            return False
+        self._decided = True
+        await self._rows.put([], self.proposed)
+        self.version, self.proposed, self._decided = self.proposed, None, False
+        await self._publish()
+        return True

@@ -1,0 +1,84 @@
+"""The cluster's version, which says what nodes may send and store (docs/design/upgrades.md). PURE.
+
+    if host.gate.allows(ClusterVersion.V0_4):
+        ...  # the new message, command or stored form
+
+Only who sends or writes asks the gate. Who reads takes both forms, because it may learn of a raise late.
+Invariant: no gate allows a version before the data directories of all members refuse the releases that lack it.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final, NamedTuple, TypeAlias
+
+
+class ClusterVersion(IntEnum):
+    """A version is named after the release that brings it.
+
+    Its number is also that of the protocol between nodes, and of the data directory's format.
+    """
+
+    V0_3 = 3
+    V0_4 = 4
+    """The controller sends the address book only to nodes that lack it."""
+
+    @property
+    def label(self) -> str:
+        """The version as people see it, such as "0.4"."""
+        return self.name.removeprefix("V").replace("_", ".")
+
+
+OLDEST: Final = min(ClusterVersion)
+"""The version of a cluster that has stored none."""
+NEWEST: Final = max(ClusterVersion)
+
+Age: TypeAlias = tuple[int, int]
+"""The place of an address book among those of all controllers. The larger, the newer."""
+
+
+def newest_known_to(release: str) -> ClusterVersion:
+    """The newest of these versions in which a node of that release can work."""
+    known = [version for version in ClusterVersion if _numbers(version.label) <= _numbers(release)]
+    return max(known, default=OLDEST)
+
+
+def _numbers(release: str) -> tuple[int, ...]:
+    return tuple(int(part) for part in release.split(".")[:2] if part.isdecimal())
+
+
+class VersionState(NamedTuple):
+    """What a node keeps of the cluster's version on its disk."""
+
+    version: ClusterVersion
+    pinned: ClusterVersion
+    """Releases that lack this version refuse the data directory. It is ahead of `version` during a raise."""
+    pinned_at: Age = (0, 0)
+    """The newest book that has asked for a pin ahead of `version`."""
+
+    @classmethod
+    def at(cls, version: ClusterVersion) -> VersionState:
+        """The state outside a raise."""
+        return cls(version, version)
+
+    def following(self, version: int, proposed: int, age: Age) -> VersionState:
+        """The state after a book of that age, which names the cluster's version and the one that is proposed, or 0.
+
+        Only a newer book takes a pin back, because the book of a former controller may come late.
+        """
+        raised = ClusterVersion(max(self.version, version))
+        asked = ClusterVersion(max(raised, min(proposed, NEWEST)))
+        if age < self.pinned_at and self.pinned > raised:
+            return VersionState(raised, max(self.pinned, asked), self.pinned_at)
+        return VersionState(raised, asked, age) if asked > raised else VersionState.at(raised)
+
+
+class VersionGate:
+    """The cluster's version as one process knows it. It only rises."""
+
+    def __init__(self) -> None:
+        self.version = OLDEST
+
+    def allows(self, since: ClusterVersion) -> bool:
+        """Whether the forms that came with a version may be sent and stored."""
+        return self.version >= since
