@@ -21,6 +21,7 @@ def simulate(
     faults: Annotated[str, typer.Option(help="Kinds of faults, with commas between them; all or none.")] = "all",
     nodes: Annotated[int, typer.Option(min=1, max=256, help="Nodes in the cluster.")] = 3,
     observers: Annotated[int, typer.Option(min=0, help="How many of them never vote.")] = 0,
+    upgrade: Annotated[bool, typer.Option("--upgrade", help="Upgrade the nodes from the release before.")] = False,
     traffic: Annotated[
         int | None,
         typer.Option(min=1, max=10_000, metavar="SHARDS", help="Count the messages of so many shards, without faults."),
@@ -49,6 +50,7 @@ def simulate(
                 faults=kinds,
                 nodes=nodes,
                 observers=observers,
+                upgrading=upgrade,
             )
             told = " ".join(f"{name} {times}" for name, times in sorted(report.answers.items()))
             typer.echo(

@@ -36,6 +36,8 @@ class Parcel(NamedTuple):
     deliver: Callable[[], None]
     time_out: Callable[[], None]
     """Tells the caller that no answer has come."""
+    answer: bytes | None = None
+    """The bytes of an answer that is no error."""
 
     @property
     def call(self) -> messages.Call | None:
@@ -139,6 +141,7 @@ class SimNetwork:
 
     def _post(self, parcel: Parcel, late_seconds: float = 0.0) -> None:
         world = self._world
+        world.watch(parcel)
         if not world.intercept(parcel):
             asyncio.get_running_loop().call_later(late_seconds + world.delay(), parcel.deliver)
 
@@ -232,7 +235,8 @@ class SimNetwork:
         if isinstance(outcome, BaseException) and not isinstance(outcome, DatabaseError):
             log.error('answering "%s" ended on an internal error', call.method, exc_info=outcome)
             outcome = DatabaseError("internal error", "XX000")
-        self._post(call.parcel(partial(self._hand_over, call, outcome), is_answer=True))
+        parcel = call.parcel(partial(self._hand_over, call, outcome), is_answer=True)
+        self._post(parcel._replace(answer=outcome) if isinstance(outcome, bytes) else parcel)
 
     def _hand_over(self, call: _Call, outcome: bytes | BaseException) -> None:
         asker = call.asker

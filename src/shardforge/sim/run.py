@@ -26,11 +26,13 @@ from shardforge.sim.clients import Client
 from shardforge.sim.cluster import FACTOR, SimNode, end_all
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.loop import SimLoop
+from shardforge.sim.upgrade import Upgrade
 from shardforge.sim.workloads.basic import UNWIRED, WORKLOADS, Workload
 from shardforge.sim.world import World
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
+from shardforge.versions import NEWEST, OLDEST
 
 CLIENTS = 4
 THINK_SECONDS = (0.005, 0.1)
@@ -80,16 +82,18 @@ def simulate(
     observers: int = 0,
     streaming: bool = False,
     analyzing: bool = False,
+    upgrading: bool = False,
 ) -> Report:
     """Run one simulation, also with asynchronous replication: the same arguments, the same report, in any process.
 
     Of the nodes the last `observers` never vote. `streaming`: writes are intents long before their commit.
     `analyzing`: statistics are renewed in the background.
+    `upgrading`: the nodes begin with the previous release, and are upgraded amid the faults.
     """
     report = Report(seed, workload, nodes)
 
     async def run() -> None:
-        await _Simulation(report, faults, asynchronous, observers, streaming, analyzing).run(minutes * 60)
+        await _Simulation(report, faults, asynchronous, observers, streaming, analyzing, upgrading).run(minutes * 60)
 
     report.violations += play(seed, run)
     return report
@@ -167,6 +171,7 @@ class _Simulation:
         observers: int,
         streaming: bool,
         analyzing: bool,
+        upgrading: bool,
     ) -> None:
         self._report = report
         self._observers = observers
@@ -180,11 +185,13 @@ class _Simulation:
                 observers=observers,
                 streaming=streaming,
                 analyzing=analyzing,
+                version=OLDEST if upgrading else NEWEST,
             )
             for n in range(1, report.nodes + 1)
         ]
         for node in self._nodes:
             node.on_key = self._check_keys
+        self._upgrade = Upgrade(world, self._nodes) if upgrading else None
         self._faults = Faults(world, self._nodes, faults)
         self._workload: Workload = WORKLOADS[report.workload]()
         wired = report.workload not in UNWIRED
@@ -198,7 +205,7 @@ class _Simulation:
             node.start()
         if await self._insist("prepare"):
             users = [asyncio.create_task(self._use(client)) for client in self._clients]
-            healed = await self._in_time("a fault", self._faults.run(seconds), seconds)
+            healed = await self._in_time("a fault", self._disturb(seconds), seconds)
             self._over.set()
             await asyncio.gather(*users)
             if healed and await self._in_time("a commit", self._decided()) and await self._insist("judge"):
@@ -213,9 +220,16 @@ class _Simulation:
         report.moves = self._faults.moves
         report.damages = self._faults.damages
         report.violations += self._faults.mistakes
+        report.violations += [] if self._upgrade is None else self._upgrade.violations
         report.interruptions = self._faults.interruptions
         report.deliveries = self._world.deliveries
         report.trace = self._world.trace
+
+    async def _disturb(self, seconds: float) -> None:
+        if self._upgrade is None:
+            await self._faults.run(seconds)
+        else:
+            await asyncio.gather(self._faults.run(seconds), self._upgrade.run(seconds))
 
     def _check_keys(self) -> None:
         """A node has stored a cluster key."""
@@ -284,6 +298,7 @@ class _Simulation:
         ]
         wrong += [f"node {node.id} does not serve" for node in self._nodes if not node.serves]
         wrong += leftovers(self._nodes)
+        wrong += [] if self._upgrade is None else self._upgrade.unfinished()
         keys = {node.key for node in self._nodes}
         if len(keys) > 1 or not keys.pop().required:
             wrong.append("not all nodes require the same cluster key")

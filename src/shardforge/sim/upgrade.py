@@ -1,0 +1,122 @@
+"""An upgrade in the simulator: nodes change their release one by one, and every message is checked meanwhile.
+
+A node of the previous release runs today's code at the oldest cluster version. `previous_forms.json` has the forms
+that the real release knows. So a message or command that is added later is noticed without any change here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from shardforge.node.agent import NodeAgent
+from shardforge.raft.messages import EntryKind
+from shardforge.shard import command, previous
+from shardforge.shard.leader import messages
+from shardforge.shard.peers import decode_frame
+from shardforge.sim.cluster import SimNode
+from shardforge.sim.network import RAFT, Parcel
+from shardforge.sim.world import World
+from shardforge.versions import NEWEST, OLDEST
+
+PREVIOUS_FORMS: Final = Path(__file__).with_name("previous_forms.json")
+SHARE_OF_RUN: Final = 0.5
+"""The restarts take about so much of a run, so that clients go on working after the raise."""
+RACE_SECONDS_MAX: Final = 0.7
+"""A node tries to go back so soon after the last restart, when the version is about to be raised."""
+
+
+class PreviousAgent(NodeAgent):
+    """The agent of the previous release, which knows nothing of the cluster's version."""
+
+    release = previous.CALLS_ITSELF
+
+    async def keep_version(self) -> None:
+        """Ignore what books say of it."""
+
+
+async def install(node: SimNode, *, old: bool) -> bool:
+    """Restart a node with the previous release or with this one. False: the previous one refuses its disk."""
+    if old and node.version.pinned > OLDEST:
+        return False
+    node.agent = PreviousAgent if old else NodeAgent
+    if node.running:
+        await node.crash()
+    if not node.running:  # a fault may have started it meanwhile
+        node.start()
+    return True
+
+
+class Upgrade:
+    """The upgrade of nodes that have not started yet, and whose cluster has the oldest version."""
+
+    def __init__(self, world: World, nodes: Sequence[SimNode]) -> None:
+        self.violations: list[str] = []
+        self._random = world.random
+        self._nodes = nodes
+        for node in nodes:
+            node.agent = PreviousAgent
+        world.watch = self._check
+
+    async def run(self, seconds: float) -> None:
+        """Upgrade every node. One goes back and forth on the way, and another tries that at the end."""
+        order = self._random.sample(self._nodes, len(self._nodes))
+        steps = [(order[0], False), (order[0], True), *((node, False) for node in reversed(order))]
+        pause = SHARE_OF_RUN * seconds / (len(steps) + 1)
+        for node, old in steps:
+            await asyncio.sleep(self._random.uniform(0, 2 * pause))
+            await install(node, old=old)
+        await asyncio.sleep(self._random.uniform(0, RACE_SECONDS_MAX))
+        late = self._random.choice(self._nodes)
+        if await install(late, old=True):
+            await asyncio.sleep(self._random.uniform(0, 2 * pause))
+            await install(late, old=False)
+
+    def unfinished(self) -> list[str]:
+        """The nodes that have not got the newest version."""
+        return [f"node {node.id} stays at an old version" for node in self._nodes if node.version.version < NEWEST]
+
+    def _check(self, parcel: Parcel) -> None:
+        if all(node.version.pinned > OLDEST for node in self._nodes):
+            return
+        found = [f"{form} is used too early" for form in _forms_in(parcel) if form not in _previous_forms()]
+        if any(node.version.version > OLDEST for node in self._nodes):
+            found.append("the version is raised while a node can run the previous release")
+        self.violations += [one for one in found if one not in self.violations]
+
+
+@cache
+def _previous_forms() -> frozenset[str]:
+    return frozenset(json.loads(PREVIOUS_FORMS.read_text(encoding="utf-8")))
+
+
+def form_of(family: str, kind: type[msgspec.Struct]) -> str:
+    """The name of a call to a leader, an answer or a command. Its tag counts, because its class may be renamed."""
+    return f"{family} {kind.__struct_config__.tag}"
+
+
+def _forms_in(parcel: Parcel) -> Iterator[str]:
+    if parcel.method == RAFT:
+        for _, message in decode_frame(parcel.body):
+            for entry in message.entries:
+                if entry.kind is EntryKind.NORMAL and entry.data:
+                    yield from _commands_in(command.decode(entry.data))
+        return
+    yield f"method {parcel.method}"
+    if (call := parcel.call) is not None:
+        yield form_of("call", type(call))
+        if parcel.answer is not None:
+            yield form_of("answer", type(messages.decode(parcel.answer, of_calls=False)))
+
+
+def _commands_in(commands: Sequence[Any]) -> Iterator[str]:
+    for one in commands:
+        yield form_of("command", type(one))
+        if isinstance(one, command.Assemble):
+            yield from _commands_in([one.command])

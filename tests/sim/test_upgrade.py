@@ -1,0 +1,152 @@
+"""A cluster is upgraded node by node, and its version rises when no node can go back any more."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from unittest.mock import patch
+
+import pytest
+
+from shardforge.node.agent import REPORT, NodeAgent
+from shardforge.node.controller.version import VersionRaiser
+from shardforge.node.reports import AddressBook, Poll
+from shardforge.shard.calls import unpack
+from shardforge.shard.previous import REPORT_WITH_BOOK
+from shardforge.sim import upgrade
+from shardforge.sim.network import Parcel
+from shardforge.sim.run import simulate
+from shardforge.sim.upgrade import Upgrade, install
+from shardforge.versions import NEWEST, OLDEST, VersionState
+from tests.sim.mutation import mutated
+from tests.sim.scenes import Cluster, run_scene, until
+
+ROUNDS_SECONDS = 2.0
+"""The controller would have raised the version within so long."""
+SLOW = [pytest.param(seed, name, marks=pytest.mark.slow) for seed, name in enumerate(("ddl", "slot", "append"), 2)]
+
+
+def play_upgrade(scene: Callable[[Cluster], Awaitable[None]]) -> list[str]:
+    """Play a scene whose nodes begin with the previous release; what was used too early."""
+    found: list[str] = []
+
+    async def watched(cluster: Cluster) -> None:
+        watcher = Upgrade(cluster.world, cluster.nodes)
+        await scene(cluster)
+        found.extend(watcher.violations)
+
+    with patch("shardforge.sim.cluster.NodeAgent", upgrade.PreviousAgent):
+        run_scene(watched, shards=1, version=OLDEST)
+    return found
+
+
+async def upgrade_nodes(cluster: Cluster, *nodes: int) -> None:
+    for node in nodes:
+        assert await install(cluster[node], old=False)
+        await until(lambda: all(one.serves for one in cluster.nodes))
+
+
+def all_at(cluster: Cluster, version: int) -> bool:
+    return all(node.version == VersionState.at(version) for node in cluster.nodes)
+
+
+def proposes(parcel: Parcel) -> bool:
+    return unpack(parcel.body, AddressBook).proposed_version > 0
+
+
+async def going_back_amid_the_raise(cluster: Cluster) -> None:
+    """Node 3 goes back when the proposal is on its way to it, and the others have pinned their disks."""
+    await upgrade_nodes(cluster, 1, 2)
+    await cluster.lead(0, 1)
+    proposal = cluster.hold(REPORT_WITH_BOOK, to=3, count=None, when=proposes)
+    await install(cluster[3], old=False)
+    await until(lambda: cluster[1].version.pinned == cluster[2].version.pinned == NEWEST)
+    assert not await install(cluster[2], old=True)
+    await asyncio.sleep(0.6)  # a round in which all answer, but not all have pinned
+    assert await install(cluster[3], old=True)
+    proposal.drop()
+    await asyncio.sleep(ROUNDS_SECONDS)
+
+
+def test_a_node_that_goes_back_amid_the_raise_stops_it_and_frees_the_others() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await going_back_amid_the_raise(cluster)
+        assert all_at(cluster, OLDEST)
+        assert await install(cluster[2], old=True)
+        await upgrade_nodes(cluster, 2, 3)
+        await until(lambda: all_at(cluster, NEWEST))
+        assert not await install(cluster[3], old=True)
+
+    assert not play_upgrade(scene)
+
+
+def test_a_raise_without_all_pins_is_noticed() -> None:
+    with mutated(VersionRaiser.step, "all_pinned(members, stances, self._proposed_at)", "True"):
+        assert "the version is raised while a node can run the previous release" in play_upgrade(
+            going_back_amid_the_raise
+        )
+
+
+def test_a_message_that_passes_the_gate_by_is_noticed() -> None:
+    with mutated(NodeAgent.report_from, "not self.gate.allows(REPORT.since)", "False"):
+        assert play_upgrade(lambda _: asyncio.sleep(1)) == ["method poll is used too early"]
+
+
+def test_calls_answers_and_commands_that_the_previous_release_lacks_are_noticed() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await cluster.restart(3)
+
+    lacking = {"call 32", "answer 130", "command 23"}  # a process joins the roster
+    with patch.object(upgrade, "_previous_forms", return_value=upgrade._previous_forms() - lacking):
+        assert set(play_upgrade(scene)) == {f"{form} is used too early" for form in lacking}
+
+
+def test_the_setting_and_a_silent_member_hold_the_version_back() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await upgrade_nodes(cluster, 1)
+        await (await cluster.session(1)).run("ALTER SYSTEM SET cluster.hold_version = true")
+        await upgrade_nodes(cluster, 2, 3)
+        await asyncio.sleep(ROUNDS_SECONDS)
+        assert all_at(cluster, OLDEST)
+        await cluster.crash(3)
+        await (await cluster.session(1)).run("ALTER SYSTEM RESET cluster.hold_version")
+        await asyncio.sleep(2 * ROUNDS_SECONDS)
+        assert all_at(cluster, OLDEST)
+        await cluster.restart(3)
+        await until(lambda: all_at(cluster, NEWEST))
+
+    assert not play_upgrade(scene)
+
+
+def test_the_next_controller_finds_a_version_that_nobody_was_told() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await upgrade_nodes(cluster, 1, 2)
+        await cluster.lead(0, 1)
+        cluster.hold(REPORT, sender=1, count=None)
+        await install(cluster[3], old=False)
+        await until(lambda: cluster[1].version.version == NEWEST)
+        assert cluster[2].version.version == cluster[3].version.version == OLDEST
+        await cluster.crash(1)
+        await until(lambda: cluster[2].version == cluster[3].version == VersionState.at(NEWEST))
+
+    assert not play_upgrade(scene)
+
+
+def test_the_book_goes_only_to_a_node_that_lacks_it() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await asyncio.sleep(ROUNDS_SECONDS)
+        polls: list[Parcel] = []
+        cluster.world.watch = lambda one: polls.append(one) if one.method == REPORT.name and not one.is_answer else None
+        await cluster.restart(3)
+        await asyncio.sleep(ROUNDS_SECONDS)
+        assert {one.to for one in polls} == {2, 3}
+        assert [one.to for one in polls if unpack(one.body, Poll).book] == [3]
+
+    run_scene(scene, shards=1)
+
+
+@pytest.mark.parametrize(("seed", "workload"), [(1, "bank"), *SLOW])
+def test_the_version_rises_amid_work_and_faults(seed: int, workload: str) -> None:
+    report = simulate(seed, minutes=0.15, workload=workload, faults=("crash", "partition", "weather"), upgrading=True)
+    assert not report.violations
+    assert report.answers["ok"]
