@@ -14,11 +14,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import psycopg
+import pytest
 
 from shardforge.config import Config
 from shardforge.sql.session.session import Session
 from tests.e2e.servers import ServerProcess
 from tests.inprocess import run_text
+from tests.paths import ROOT
 
 Answer = list[list[str | None]]
 
@@ -32,6 +34,15 @@ def statements_of(file: Path) -> list[str]:
     lines = file.read_text(encoding="utf-8").splitlines()
     text = "\n".join(line for line in lines if not line.startswith("--"))
     return [statement.strip() for statement in text.split(";\n") if statement.strip()]
+
+
+def source_of(commit: str, folder: Path) -> Path:
+    """Unpack the source of a release from the repository's history; what to put on PYTHONPATH to run it."""
+    archive = subprocess.run(["git", "archive", commit, "src"], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip("this is no clone with the whole history")
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    return folder / "src"
 
 
 def run_file(server: ServerProcess, file: Path) -> None:

@@ -1,4 +1,4 @@
-"""A cluster of a released version is stopped and started with this one. Nodes of the two refuse each other."""
+"""A cluster of release 0.1.0 or 0.2.0 is stopped and started with this one. Nodes of the two refuse each other."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ import psycopg
 import pytest
 
 from shardforge.storage.layout import DataDirectory
+from shardforge.versions import NEWEST
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
-from tests.paths import ROOT
+from tests.golden.releases import source_of
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -29,11 +30,7 @@ LARGE = "".join(hashlib.sha256(b"%d" % number).hexdigest() for number in range(5
 @pytest.fixture(params=["d327bbb", "8de1cde7"])
 def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     """The source of a release."""
-    archive = subprocess.run(["git", "archive", request.param, "src"], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip("this is no clone with the whole history")
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
-    return tmp_path / "src"
+    return source_of(request.param, tmp_path)
 
 
 def write(connection: psycopg.Connection, stage: int) -> None:
@@ -93,6 +90,7 @@ def test_nothing_is_lost(
                 for earlier in range(stage + 1):
                     check(connection, earlier)
         cluster.verify()
+        cluster.until(lambda status: status["cluster_version"] == NEWEST.label)
         until(lambda: all(DataDirectory.key_in(node.data)[1] for node in cluster.nodes.values()))
         assert len({DataDirectory.key_in(node.data) for node in cluster.nodes.values()}) == 1
         for node in cluster.nodes.values():
