@@ -21,6 +21,7 @@ from tests.e2e.waiting import until
 ACCOUNTS = 40
 STEPS_MAX = 100_000
 TRANSFERS_BETWEEN_DDL = 8
+TRANSFERS_BETWEEN_CONFIRMATIONS = 10
 PAUSE_SECONDS = 0.05
 LAST = 0
 """The id of the transfer that ends the slot's stream."""
@@ -134,10 +135,13 @@ class BusyClients:
                 with SlotReader(self._cluster.nodes[number].dsn, "follower", "transfers") as slot:
                     while (LAST, 1, 1, 0) not in self.streamed:
                         self.streamed |= {tuple(map(int, change[1:])) for change in slot.transaction()}
-                        slot.confirm()
+                        if len(self.streamed) % TRANSFERS_BETWEEN_CONFIRMATIONS == 0:
+                            slot.confirm()
                     return
             except psycopg2.errors.ObjectInUse:  # the slot belongs to a killed node until that is declared dead
                 self._over.wait(PAUSE_SECONDS)
+            except psycopg2.errors.ProtocolViolation:  # 0.3.0 refuses two confirmations that arrive together
+                assert "PYTHONPATH" in self._cluster.nodes[number].settings, "only the old release does"
             except psycopg2.Error as error:
                 if self.restarting != number:
                     raise AssertionError(f"the consumer at node {number} got {error!r}") from error

@@ -10,7 +10,7 @@ import pytest
 from shardforge.adapters.upstreams import LibpqUpstreams
 from shardforge.errors import NetworkError
 from shardforge.ids import INFINITY
-from shardforge.sql.session.replication import slots
+from shardforge.sql.session.replication import pgoutput, slots
 from tests.pairs import pair
 from tests.unit.sql.replication.mirrors import eventually, rows
 
@@ -26,6 +26,15 @@ async def sqlstate_of(work):
     with pytest.raises((NetworkError, asyncpg.PostgresError)) as caught:
         await work
     return caught.value.sqlstate
+
+
+def test_confirmations_that_arrive_together_are_all_read():
+    first, second = pgoutput.status(7, 5, 0, answer=True), pgoutput.status(9, 8, 0, answer=False)
+    feedback = b"h" + bytes(24)
+    assert pgoutput.read_statuses(first + feedback + second) == [(7, 5, 5, True), (9, 8, 8, False)]
+    for wrong, words in ((first + second[:-1], "invalid standby status"), (first + b"x", 'message type "x"')):
+        with pytest.raises(NetworkError, match=words):
+            pgoutput.read_statuses(wrong)
 
 
 async def test_a_slot_that_falls_behind_is_warned_of_and_given_up(monkeypatch, caplog):

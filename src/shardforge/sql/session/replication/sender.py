@@ -28,7 +28,6 @@ IDLE_SECONDS: Final = 5.0
 """So often the slot follows the time while nothing is sent."""
 SILENCE_SECONDS: Final = 60.0
 """A consumer that says nothing for so long has gone."""
-_HOT_STANDBY_FEEDBACK: Final = ord("h")
 
 Write = Callable[[list[bytes]], Awaitable[None]]
 
@@ -50,17 +49,15 @@ class Sender:
         self._asked = Signal()
         self._writing = asyncio.Lock()
 
-    def hear(self, message: bytes) -> None:
-        """Take a message of the consumer. Raises: 08P01."""
+    def hear(self, data: bytes) -> None:
+        """Take the consumer's messages. Those that arrive together come joined, as all CopyData. Raises: 08P01."""
         state = self._state
         self._heard_ns, state.heard_us = self._clock.monotonic_ns(), self._clock.wall_us()
-        if message[:1] == bytes([pgoutput.STATUS]):
-            state.written, flushed, state.applied, answer = pgoutput.read_status(message)
+        for written, flushed, applied, answer in pgoutput.read_statuses(data):
+            state.written, state.applied = written, applied
             state.flushed = max(state.flushed, min(flushed, state.sent))
             if answer or self._has_confirmed:
                 self._asked.send()
-        elif message[:1] != bytes([_HOT_STANDBY_FEEDBACK]):
-            raise NetworkError(f'unexpected message type "{message[:1].decode("latin-1")}"', "08P01")
 
     async def run(self, write: Write) -> None:
         """Send until this is cancelled. `write` returns when the consumer can take more. Raises: what ends it."""
