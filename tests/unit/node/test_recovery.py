@@ -25,6 +25,7 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.store import open_store
+from shardforge.versions import NEWEST, OLDEST, VersionState
 from tests.reshaping import settled
 
 CONFIG = replace(Config(), sharding=replace(Config().sharding, initial_shard_count=2))
@@ -101,6 +102,20 @@ def test_the_replicas_that_have_come_furthest_go_on(tmp_path: Path) -> None:
         recovery.recover(survey, CONFIG, 0)
         assert survey.directory.identity.cluster_id != cluster_id
     assert asyncio.run(read(behind)) == [b"new", b"new"]
+
+
+def test_a_pin_in_any_directory_counts_as_a_raise_of_the_version(tmp_path: Path) -> None:
+    home, other = tmp_path / "home", tmp_path / "other"
+    asyncio.run(write(home, b"old"))
+    of_three(home)
+    shutil.copytree(home, other)
+    for path, state in ((home, VersionState.at(OLDEST)), (other, VersionState(OLDEST, NEWEST, (2, 1)))):
+        directory = DataDirectory.take(path)
+        directory.write_version(state)
+        directory.close()
+    with recovery.survey(home, [other], CONFIG) as survey:
+        recovery.recover(survey, CONFIG, 0)
+        assert survey.directory.version == VersionState.at(NEWEST)
 
 
 def test_no_timestamp_is_given_twice_though_the_meta_shard_was_behind(tmp_path: Path, monkeypatch) -> None:
