@@ -13,6 +13,8 @@ import psycopg
 import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
+from shardforge import __version__
+from shardforge.versions import NEWEST
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.commands import command
 from tests.e2e.servers import free_port
@@ -73,6 +75,8 @@ def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(cluster, port
             if password == "wrong":
                 expect(page.locator("#login-error")).to_contain_text("Password authentication failed")
         expect(page.locator("#health")).to_contain_text("The cluster is healthy: all 3 nodes answer")
+        expect(page.locator("#version")).to_have_text(f"Cluster version {NEWEST.label}")
+        expect(page.locator("#nodes .facts").first).to_contain_text(f"release {__version__}")
         expect(page.locator("#backups")).to_contain_text("Last backup")
 
         third = page.locator(".node", has_text="Node 3")
