@@ -11,7 +11,7 @@ from tests.inprocess import running_node
 from tests.pairs import pair
 from tests.wire import SYNC, Wire, bind, describe, execute, parse, query
 
-QUICK = ("changes", "foreign_keys", "samples", "tablefunc")
+QUICK = ("changes", "foreign_keys", "on_commit", "samples", "tablefunc")
 SCRIPTS = [
     pytest.param(path.read_text().splitlines(), id=path.stem, marks=() if path.stem in QUICK else pytest.mark.slow)
     for path in sorted(Path(__file__).parent.glob("*/*.jsonl"))

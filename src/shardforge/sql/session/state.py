@@ -59,6 +59,8 @@ class SessionState(Process):
         self.prepared: dict[str, Prepared] = {}
         self.cursors: dict[str, Cursor] = {}
         self.notices: list[tuple[str, DatabaseError]] = []
+        self.muted = False
+        """Whether notices are dropped. They cannot be taken back later: a statement sends them when it waits."""
         self.backends = Backends(instance)
         self.statements = Statements(instance)
         self.config_changes = instance.live.changes
@@ -151,7 +153,8 @@ class SessionState(Process):
 
     def notice(self, severity: str, sqlstate: str, message: str, **fields: Any) -> None:
         """Queue a notice for the client; `fields` are those of an error."""
-        self.notices.append((severity, QueryError(message, sqlstate, **fields)))
+        if not self.muted:
+            self.notices.append((severity, QueryError(message, sqlstate, **fields)))
 
     def context(self, names: Names | None = None) -> ExecContext:
         """The context that a statement runs with. It is made once, and brought up to date for each statement."""

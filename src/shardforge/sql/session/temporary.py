@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, Protocol
 
 from shardforge.errors import DatabaseError
@@ -51,14 +52,22 @@ def oid_of(session: SessionState, *, committed: bool) -> int:
     return 0 if schema is None else schema.id
 
 
+@contextmanager
+def silently(session: SessionState) -> Iterator[None]:
+    """Tell the client nothing meanwhile. PostgreSQL does not say what goes with a temporary object."""
+    before, session.muted = session.muted, True
+    try:
+        yield
+    finally:
+        session.muted = before
+
+
 async def discard(session: SessionState, execute: Callable[[str], Awaitable[object]]) -> None:
     """DISCARD TEMP: drop them in the session's transaction."""
     name = schema_of(session)
     if name:
-        notices = len(session.notices)
-        with session.settings.acting_as(session.catalog.role_by_id(SUPERUSER)):  # the schema's owner
+        with silently(session), session.settings.acting_as(session.catalog.role_by_id(SUPERUSER)):  # the schema's owner
             await execute(f"DROP SCHEMA {name} CASCADE")
-        del session.notices[notices:]  # of what went with it
 
 
 def drop_in_background(session: SessionState, new_session: Callable[..., Dropper]) -> asyncio.Task[None] | None:

@@ -104,10 +104,9 @@ def _check_references(session: SessionState, table: Table) -> None:
 
 async def _run_ddl(session: SessionState, transaction: Transaction, text: str) -> None:
     """Carry out DDL in a transaction that is already ending, without telling the client."""
-    notices = len(session.notices)
     transaction.begin_statement()
-    await execute_ddl(parse(text)[0].node, _LastDdl(session, transaction))
-    del session.notices[notices:]
+    with temporary.silently(session):
+        await execute_ddl(parse(text)[0].node, _LastDdl(session, transaction))
 
 
 class _LastDdl(SessionDdl):
