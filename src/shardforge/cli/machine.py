@@ -79,6 +79,8 @@ class Process:
         self.node = NodeId(0)
         """Its node, while it serves."""
         self.lingers_until = 0.0
+        self.has_answered = False
+        """Whether it has said how long it lingers, or was not asked because it did not serve yet."""
         self.starts_at = inf
         """When to start it."""
         self._restarts = Restarts()
@@ -154,6 +156,11 @@ class Process:
         """Send it a signal, if it runs."""
         if self.line is not None:
             os.kill(self._id, number)
+
+    def kill(self) -> None:
+        """End it, because it has not taken a step of stopping in time."""
+        log.error("process %d does not stop, and is killed", self.number)
+        self.send_signal(signal.SIGKILL)
 
 
 class Machine:
@@ -231,12 +238,15 @@ class Machine:
         The first process stops last: it may be the controller, which the others tell that they go.
         """
         for process in self._all:
-            process.lingers_until = time.monotonic() + STOP_SECONDS
+            process.lingers_until, process.has_answered = time.monotonic() + STOP_SECONDS, not process.node
             process.tell(LINGER)
         while (until := max(process.lingers_until if process.node else 0 for process in self._all)) > time.monotonic():
             self._listen(until)
         for process in self._all:
-            process.tell(DRAIN)
+            if process.node and not process.has_answered:
+                process.kill()
+            else:
+                process.tell(DRAIN)
         self._wait_for(self._all, lambda process: not process.node)
         for group in (self._others, [self._first]):
             for process in group:
@@ -249,8 +259,7 @@ class Machine:
             if time.monotonic() >= deadline:
                 deadline = inf
                 for process in late:
-                    log.error("process %d does not stop, and is killed", process.number)
-                    process.send_signal(signal.SIGKILL)
+                    process.kill()
             self._listen(deadline)
 
     def _listen(self, until: float, *more: socket.socket) -> bool:
@@ -285,7 +294,7 @@ class Machine:
             return
         kind, number = MESSAGE.unpack(said)
         if kind == LINGER:
-            process.lingers_until = time.monotonic() + number
+            process.lingers_until, process.has_answered = time.monotonic() + number, True
             return
         process.node = NodeId(number if kind == READY else 0)
         if self._stopping:
