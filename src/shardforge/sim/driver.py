@@ -54,7 +54,7 @@ class Driver(asyncio.Transport):
     async def execute(self, text: str, params: Sequence[Any] = ()) -> tuple[list[Row], str]:
         """The rows and the tag of one statement, by the simple protocol or the extended one."""
         if not params and self._chance.random() < 0.5:
-            return await self._answer(message(b"Q", text.encode() + b"\0"))
+            return await self.execute_script(text)
         name, messages = self._names.get(text), []
         if name is None:
             self._prepared += 1
@@ -68,6 +68,10 @@ class Driver(asyncio.Transport):
         if name:
             self._names[text] = name
         return found
+
+    async def execute_script(self, text: str) -> tuple[list[Row], str]:
+        """The rows of all statements of a text, and the last tag, by the simple protocol."""
+        return await self._answer(message(b"Q", text.encode() + b"\0"))
 
     async def _answer(self, asked: bytes) -> tuple[list[Row], str]:
         self.idle = False

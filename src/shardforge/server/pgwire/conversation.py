@@ -340,7 +340,7 @@ class Conversation:
             raise internal_error(error) from error
         finally:
             self.running = False
-            self._timer.stop(goes_on=kind in (PARSE, BIND))
+            self._timer.stop(goes_on=kind in (PARSE, BIND, DESCRIBE))
             connection.settle()
 
     def _start_timer(self) -> None:

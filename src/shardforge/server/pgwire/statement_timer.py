@@ -1,6 +1,6 @@
 """`statement_timeout` of one connection. Source: PostgreSQL 15, chapter 20.11.1.
 
-Parse, Bind and Execute of a statement share one timeout. Each statement of a simple query has its own.
+Parse, Bind, Describe and Execute of a statement share one timeout. Each statement of a simple query has its own.
 """
 
 from __future__ import annotations
