@@ -25,6 +25,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
 from shardforge import __version__
+from shardforge.scheduler import fast_paths
 from shardforge.telemetry import COMPILED, LATENCY_BOUNDS, Histogram, Labelled, Telemetry
 
 StoreMetrics = Callable[[], Mapping[str, Any]]
@@ -92,6 +93,9 @@ class NodeCollector(Collector):
             "transactions_lost_total",
         ):
             yield CounterMetricFamily(f"shardforge_{name}", name.replace("_", " "), value=getattr(telemetry, name))
+        yield CounterMetricFamily(
+            "shardforge_fast_path_failures_total", "bugs that the ordinary way has hidden", fast_paths.failures.count
+        )
         refused = CounterMetricFamily("shardforge_columnar_refused_total", "large queries of rows", labels=["reason"])
         for reason, count in sorted(telemetry.columnar_refused_for.items()):
             refused.add_metric([reason], count)

@@ -11,7 +11,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
-from shardforge.scheduler import yielding
+from shardforge.scheduler import fast_paths, yielding
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
@@ -174,7 +174,8 @@ class Conversation:
                 if not begun.ended:
                     self._begun = begun
                     return count
-        except Exception:  # noqa: BLE001
+        except Exception as error:  # noqa: BLE001
+            fast_paths.failures.note(error)
             return count  # of a handler: nothing was done, and it fails again, or takes long
         return len(messages)
 
@@ -195,7 +196,8 @@ class Conversation:
         try:
             wanted = self.cancelled is None and not self.ending and not self._connection.cancelled
             return fetch.show() and wanted and yielding.tried(self._execute_since, body, self._fetch_began)
-        except Exception:  # noqa: BLE001
+        except Exception as error:  # noqa: BLE001
+            fast_paths.failures.note(error)
             return False  # it fails again, or takes long
         finally:
             fetch.hide()

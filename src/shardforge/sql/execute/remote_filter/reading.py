@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError, NetworkError
+from shardforge.scheduler import fast_paths
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.keyspace import owner_function
@@ -65,7 +66,8 @@ def _passes(remote_filter: RemoteFilter) -> Passes:
             return False
         try:
             return bool(test(decode(value), _CONTEXT))
-        except Exception:  # noqa: BLE001 - who evaluates it again says what is wrong, if it sees the row
+        except Exception as error:  # noqa: BLE001 - who evaluates it again says what is wrong, if it sees the row
+            fast_paths.failures.note(error)
             return True
 
     return passes
