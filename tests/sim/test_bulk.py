@@ -11,6 +11,7 @@ from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.bulk import jobs, stored
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.tables import alter_table
+from tests.sim.seeds import assert_noticed
 from tests.sim.test_rewrites import REWRITES
 from tests.written_files import written_files
 
@@ -55,7 +56,7 @@ def test_a_build_that_links_half_a_file_is_noticed(monkeypatch: pytest.MonkeyPat
         return seen._replace(keys=seen.keys[:-1], rows=seen.rows.part(0, len(seen.keys) - 1))
 
     monkeypatch.setattr(stored, "seen_at", half)
-    assert any(run(seed, faults=("move",)).violations for seed in range(521, 523))
+    assert_noticed(minutes=0.04, workload="ddl", faults=(), by="was acknowledged and is lost")
 
 
 def test_shards_move_and_split_meanwhile(written: list[int]) -> None:

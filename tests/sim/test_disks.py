@@ -5,6 +5,7 @@ SIM_SEEDS sets how many runs there are.
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
@@ -22,6 +23,7 @@ from shardforge.sim import faults
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.basic import WORKLOADS
 from shardforge.storage.engine import Engine
+from tests.sim.scenes import Cluster, run_scene, until
 from tests.sim.seeds import assert_noticed
 from tests.slow import slow_after
 
@@ -52,8 +54,8 @@ def _open_and_forget(host: Host, shards: Iterable[ShardDescriptor]) -> None:
 
 @pytest.mark.interpreted
 def test_a_build_that_makes_a_member_anew_before_its_group_removed_it_is_noticed() -> None:
-    with patch.object(Host, "open", _open_and_forget):
-        assert_noticed(workload="counter", faults=("damage",))
+    with patch.multiple(faults, IN_THE_LOG=1.0, FOUND_BY_A_START=1.0), patch.object(Host, "open", _open_and_forget):
+        assert_noticed(minutes=0.03, workload="counter", faults=("damage",), by="replicas stay at")
 
 
 def _open_as_it_is(files: MemoryFiles) -> tuple[Engine, ShardLog]:
@@ -72,11 +74,25 @@ def _open_as_it_is(files: MemoryFiles) -> tuple[Engine, ShardLog]:
 _open_files = MemoryFiles.open
 
 
+async def _two_disks_fail_and_then_the_power(cluster: Cluster) -> None:
+    client = await cluster.session(1)
+    await client.run("CREATE TABLE t (id int PRIMARY KEY)")
+    cluster.world.broken |= {2: errno.EIO, 3: errno.EIO}
+    first = client.start("INSERT INTO t VALUES (1)")
+    await until(lambda: all(cluster[node].host.find(1).failure for node in (2, 3)))
+    cluster.world.broken.clear()
+    await first
+    await (await cluster.session(1)).run("INSERT INTO t VALUES (2)")
+    await cluster.crash(1)
+    await cluster.restart(2, 3)
+    assert await (await cluster.session(2)).value("SELECT count(*) FROM t WHERE id = 2"), "an acknowledged row is lost"
+
+
 @pytest.mark.interpreted
 def test_a_build_that_takes_what_a_failed_sync_left_for_durable_is_noticed() -> None:
-    with patch.object(MemoryFiles, "open", _open_as_it_is):
-        # Two of three disks must have failed before the power does.
-        assert_noticed(minutes=0.5, workload="counter", faults=("broken-disk", "broken-disk", "power"), by="a read saw")
+    run_scene(_two_disks_fail_and_then_the_power, shards=1)
+    with patch.object(MemoryFiles, "open", _open_as_it_is), pytest.raises(AssertionError, match="row is lost"):
+        run_scene(_two_disks_fail_and_then_the_power, shards=1)
 
 
 async def _apply_nothing_again(_repair: Repair, _engine: Engine) -> None:
@@ -102,4 +118,4 @@ async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> 
 @pytest.mark.interpreted
 def test_a_build_that_takes_what_a_full_disk_refused_for_written_is_noticed() -> None:
     with patch.object(Room, "found_for", _take_it_for_done):
-        assert_noticed(workload="counter", faults=("full-disk", "power"))
+        assert_noticed(minutes=0.1, workload="counter", faults=("full-disk", "power"))

@@ -12,6 +12,7 @@ from shardforge.sim.run import Report, simulate
 from shardforge.sql.bulk import encoding
 from shardforge.sql.session.copy import bulk
 from shardforge.txn.transaction import Transaction
+from tests.sim.seeds import assert_noticed
 from tests.slow import slow_after
 from tests.written_files import written_files
 
@@ -53,7 +54,7 @@ def test_scans_that_do_not_heed_files_under_way_are_noticed(monkeypatch: pytest.
         return not self.places and touches(self, start, end)
 
     monkeypatch.setattr(PendingCommit, "touches", touched)
-    assert any(run(seed, faults=("move",)).violations for seed in range(530, 533))
+    assert_noticed(minutes=0.04, workload="loads", faults=("slow-disk",), by="rows were there")
 
 
 @pytest.mark.interpreted
@@ -62,4 +63,4 @@ def test_rows_that_are_not_locked_are_noticed(monkeypatch: pytest.MonkeyPatch) -
         return {}
 
     monkeypatch.setattr(Transaction, "lock_new", unlocked)
-    assert any(run(seed, faults=("move",)).violations for seed in range(530, 533))
+    assert_noticed(minutes=0.04, workload="loads", faults=(), by="unique keys")

@@ -58,7 +58,7 @@ async def take_back(nodes: list[SimNode]) -> bool:
 
 async def compare_whole(simulation: run._Simulation) -> None:
     while not await take_back(simulation._nodes):  # noqa: ASYNC110 - virtual time
-        await asyncio.sleep(run.LOOK_SECONDS)
+        await asyncio.sleep(run.COMPARE_SECONDS)
     await COMPARE(simulation)
 
 

@@ -20,7 +20,7 @@ from shardforge.sim.run import Report, simulate
 from tests.sim.mutation import mutated
 from tests.sim.seeds import assert_noticed
 
-SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 2 // 10
+SEEDS = max(5, int(os.environ.get("SIM_SEEDS", "100")) * 2 // 10)
 FIRST_SEED = 200
 BATCH = 5
 MINUTES = 0.2

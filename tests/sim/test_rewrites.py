@@ -11,6 +11,7 @@ from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.ddl.backfill import catchup, rewrite
 from shardforge.sql.ddl.tables import alter_table
 from tests.sim.scenes import Cluster, run_scene, until
+from tests.sim.seeds import assert_noticed
 from tests.slow import slow_after
 
 MINUTES = 0.25
@@ -82,4 +83,4 @@ def test_changes_that_are_not_applied_are_noticed(monkeypatch: pytest.MonkeyPatc
         """What a build would do that copies and does not catch up."""
 
     monkeypatch.setattr(catchup, "_apply", nothing)
-    assert any(run(seed, faults=("move",)).violations for seed in range(510, 513))
+    assert_noticed(minutes=0.04, workload="ddl", faults=(), by="was acknowledged and is lost")

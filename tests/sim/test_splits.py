@@ -25,7 +25,7 @@ from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, boundary_of, run_scene
 from tests.sim.seeds import assert_noticed
 
-SEEDS = int(os.environ.get("SIM_SEEDS", "100")) * 3 // 10
+SEEDS = max(10, int(os.environ.get("SIM_SEEDS", "100")) * 3 // 10)
 FIRST_SEED = 200
 BATCH = 10
 MINUTES = 0.15
