@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import socket
 import struct
 
@@ -9,12 +10,15 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from shardforge.server.pgwire.connection import QUEUE_BYTES_MAX
 from tests.e2e.servers import ServerProcess
 
 pytestmark = pytest.mark.e2e
 
 STARTUP = b"user\0shardforge\0database\0shardforge\0\0"
 KINDS = b"QPBDECSHXFdcfpzA\x00\xff"
+FLOOD_BYTES_MAX = QUEUE_BYTES_MAX + (40 << 20)
+"""What a connection queues, and more than the kernel's buffers take."""
 
 
 def packet(kind: int, body: bytes, length: int | None = None) -> bytes:
@@ -80,12 +84,13 @@ def test_the_others_are_served_and_nothing_stays(server: ServerProcess) -> None:
 def test_a_flood_of_statements_without_reading_is_held_back(server: ServerProcess) -> None:
     startup = struct.pack("!II", len(STARTUP) + 8, 196608) + STARTUP
     query = packet(ord("Q"), b"SELECT repeat('x', 100000) FROM generate_series(1, 100)\0")
-    with socket.create_connection(("127.0.0.1", server.port)) as client:
+    megabyte = query * ((1 << 20) // len(query))
+    with socket.socket() as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
+        client.connect(("127.0.0.1", server.port))
         client.sendall(startup)
-        client.settimeout(0.5)
-        try:
-            for _ in range(2000):
-                client.sendall(query * 20)
-        except TimeoutError:
-            pass  # the server stopped reading: what it must do
+        sent = 0
+        while select.select([], [client], [], 0.5)[1]:  # until the server has stopped reading
+            sent += client.send(megabyte[sent % len(query) :], socket.MSG_DONTWAIT)
+            assert sent < FLOOD_BYTES_MAX, "the server reads on, though its answers are not read"
         alive(server)

@@ -5,6 +5,7 @@ import ctypes
 import errno
 import gc
 import os
+import random
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import Any
@@ -42,11 +43,17 @@ def run(loop: str, body: Body) -> None:
 
 
 @pytest.mark.parametrize("loop", LOOPS)
-def test_files_are_synced_many_at_a_time(loop: str, descriptor: int) -> None:
+def test_of_many_syncs_at_a_time_each_gets_the_result_of_its_own_file(loop: str, descriptor: int) -> None:
     async def body(blocking: ThreadBlocking) -> None:
-        for _ in range(3):
+        chance = random.Random(1)
+        for _ in range(3):  # later rounds use the memory of earlier requests
             os.pwrite(descriptor, b"x" * 5000, 0)
-            await asyncio.gather(*[blocking.datasync(descriptor) for _ in range(20)])
+            files = chance.choices((descriptor, NOT_OPEN), k=20)
+            results = await asyncio.gather(*map(blocking.datasync, files), return_exceptions=True)
+            assert [result and result.errno for result in results] == [
+                None if file == descriptor else errno.EBADF for file in files
+            ]
+            assert not datasync._under_way
 
     run(loop, body)
 

@@ -118,7 +118,6 @@ DOORS = {
     "uvloop": {"adapters/datasync.py", "cli/serve.py"},
     "grpc": {
         "server/grpc/health.py",
-        "server/grpc/passing.py",
         "server/grpc/service.py",
         "client/__init__.py",
         "client/calls.py",
@@ -143,7 +142,6 @@ PURE = (
     "storage/mvcc.py",
     "server/pgwire/frontend.py",
     "server/pgwire/backend.py",
-    "server/pgwire/journal.py",
     "server/pgwire/routines.py",
     "server/peer/codec.py",
     "server/peer/frames.py",
@@ -264,6 +262,12 @@ def test_public_import_paths_stay(path: str) -> None:
 def test_every_module_says_what_it_is() -> None:
     silent = [name_of(file) for file in FILES if tree(file).body and not ast.get_docstring(tree(file))]
     assert not silent, "modules without a docstring"
+
+
+def test_the_lists_of_this_file_name_what_exists() -> None:
+    assert [name for name in PURE if not (SOURCE / name).exists()] == []
+    doors = [(library, SOURCE / door) for library, doors in DOORS.items() for door in sorted(doors)]
+    assert [(library, door) for library, door in doors if not door.exists() or library not in imports(door)] == []
 
 
 def test_each_library_has_one_door() -> None:

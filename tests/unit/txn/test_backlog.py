@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from sortedcontainers import SortedSet
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import run_preemptible
@@ -22,7 +23,7 @@ def little_memory(monkeypatch):
 @pytest.mark.parametrize("seed", range(5))
 async def test_any_range_is_that_of_the_sorted_hints(seed, tmp_path):
     chance, space = random.Random(seed), SpillSpace(tmp_path)
-    backlog, known, position = Backlog(space), set(), 0
+    backlog, known, position = Backlog(space), SortedSet(), 0
     for _ in range(80):
         count = chance.choice([1, 30, 300, 3000])
         hints = [(position + chance.randint(1, 400), b"%d" % chance.randrange(200)) for _ in range(count)]
@@ -30,9 +31,9 @@ async def test_any_range_is_that_of_the_sorted_hints(seed, tmp_path):
         await run_preemptible(backlog.settle)
         position += chance.randrange(3)
         backlog.drop(position)
-        known |= set(hints)
+        known.update(hints)
         low, high = sorted((position + chance.randint(1, 400), b"%d" % chance.randrange(200)) for _ in range(2))
-        wanted = sorted(hint for hint in known if low <= hint < high)
+        wanted = list(known.irange(low, high, inclusive=(True, False)))
         assert await run_preemptible(backlog.between, low, high, 2500) == wanted[:2500]
     assert space.files > backlogs.RUNS_MAX, "runs were merged"
     assert backlog.count is None
