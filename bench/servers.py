@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import pwd
+import random
 import shutil
 import socket
 import subprocess
@@ -20,13 +22,24 @@ from typing import Any
 import psycopg
 
 READY_SECONDS_MAX = 180
+PORTS = range(12_000, 32_000, 10)
+"""Below those that the kernel gives to clients. A machine's further processes take the ports behind its first one."""
 
 
 def free_port() -> int:
-    """A port that nothing listens on now."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+    """A port that stays free for this process's servers, also while one of them is down."""
+    for port in random.sample(PORTS, len(PORTS)):
+        claim = socket.socket(type=socket.SOCK_DGRAM)  # the same number for UDP, which other callers cannot bind then
+        try:
+            claim.bind(("127.0.0.1", port))
+            with socket.socket() as probe:
+                probe.bind(("127.0.0.1", port))
+        except OSError:
+            claim.close()
+        else:
+            atexit.register(claim.close)
+            return port
+    raise OSError("no port is free")
 
 
 def postgres_folder() -> Path | None:

@@ -1,4 +1,4 @@
-"""A client that works without a pause while a cluster is disturbed, and what it was told."""
+"""A client that keeps working while a cluster is disturbed, and what it was told."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ import psycopg
 
 RETRIABLE = {"40001", "40003", "40P01", "57P01", "57P03", "no answer"}
 """What a client may be told; "no answer": the connection broke, or could not be made."""
+THINK_SECONDS = 0.005
+"""Between two steps. Clients that never rest would take the cores from the nodes, and from the tests beside them."""
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
@@ -35,7 +37,7 @@ class Client:
         while not self.stop.is_set():
             try:
                 with psycopg.connect(self.dsn, autocommit=True) as connection:
-                    while not self.stop.is_set():
+                    while not self.stop.wait(THINK_SECONDS):
                         self.step(connection)
                         now = time.monotonic()
                         self.longest = max(self.longest, now - (self.last or now))

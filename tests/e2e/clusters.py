@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -14,6 +12,7 @@ import psycopg
 
 from shardforge.cli.cluster import ask_status
 from shardforge.errors import DatabaseError
+from tests.e2e.commands import command_at
 from tests.e2e.partitions import Network
 from tests.e2e.servers import ServerProcess
 
@@ -39,6 +38,8 @@ class ClusterProcesses:
         self.settings = {"SHARDFORGE_REPLICATION_FACTOR": "3", **(settings or {})}
         self.nodes: dict[int, ServerProcess] = {}
         self.left: list[ServerProcess] = []
+        self.prepare: Callable[[], None] | None = None
+        """See `ServerProcess`."""
         self._added = 0
 
     def add(self, *arguments: str) -> ServerProcess:
@@ -49,6 +50,7 @@ class ClusterProcesses:
         if self.nodes:
             joins = ("--join", next(iter(self.nodes.values())).advertised)
         server = ServerProcess(self.folder / f"n{number}", settings=self.settings, arguments=(*joins, *arguments))
+        server.prepare = self.prepare
         if self._network is not None:
             self._network.place(number, server)
         server.start()
@@ -91,20 +93,9 @@ class ClusterProcesses:
         """Have all replicas compared, which must be equal; again while leaderships or replicas are on their way."""
         end = time.monotonic() + VERIFY_SECONDS
         node = next(node for node in self.nodes.values() if node.process is not None)
-        command = [
-            *node.prefix,
-            sys.executable,
-            "-m",
-            "shardforge",
-            "cluster",
-            "verify",
-            "--json",
-            "--host",
-            f"127.0.0.1:{node.port}",
-        ]
         while True:
-            found = subprocess.run(command, capture_output=True, check=False, timeout=120)
-            if (b"Try again" not in found.stderr and found.returncode != INCOMPLETE) or time.monotonic() > end:
+            found = command_at(node, "cluster", "verify", "--json")
+            if ("Try again" not in found.stderr and found.returncode != INCOMPLETE) or time.monotonic() > end:
                 break
         assert found.returncode == 0, (found.returncode, found.stdout, found.stderr)
         verified: dict[str, Any] = json.loads(found.stdout)
@@ -113,21 +104,9 @@ class ClusterProcesses:
     def leave(self, number: int) -> ServerProcess:
         """Have a node leave, asked of another one; it will stop by itself."""
         other = next(node for n, node in self.nodes.items() if n != number and node.process is not None)
-        command = [
-            *other.prefix,
-            sys.executable,
-            "-m",
-            "shardforge",
-            "cluster",
-            "leave",
-            "--node",
-            str(number),
-            "--host",
-            f"127.0.0.1:{other.port}",
-        ]
         deadline = time.monotonic() + SETTLE_SECONDS_MAX
         while True:
-            asked = subprocess.run(command, capture_output=True, check=False, timeout=90, text=True)
+            asked = command_at(other, "cluster", "leave", "--node", number)
             if not asked.returncode or "there is no node" in asked.stderr:
                 break
             assert time.monotonic() < deadline, asked.stderr

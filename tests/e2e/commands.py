@@ -3,26 +3,50 @@
 from __future__ import annotations
 
 import os
+import select
 import subprocess
 import sys
+import tempfile
 import urllib.error
 import urllib.request
 from collections.abc import Mapping
+from pathlib import Path
+
+from tests.e2e.forks import Fork
+from tests.e2e.servers import ServerProcess
+
+SECONDS_MAX = 120
+"""How long a command may say nothing."""
+END_SECONDS_MAX = 20
 
 
 def command(
     *arguments: object, settings: Mapping[str, str] | None = None, typed: str = ""
 ) -> subprocess.CompletedProcess[str]:
     """Run `shardforge` with these variables besides, and this input."""
-    return subprocess.run(
-        [sys.executable, "-m", "shardforge", *map(str, arguments)],
-        capture_output=True,
-        text=True,
-        input=typed,
-        timeout=120,
-        check=False,
-        env={**os.environ, **(settings or {})},
-    )
+    words = list(map(str, arguments))
+    with tempfile.TemporaryDirectory() as folder:
+        given, errors = Path(folder, "input"), Path(folder, "errors")
+        given.write_text(typed)
+        fork, said = Fork(words, settings or {}, errors, typed=given), b""
+        try:
+            while select.select([fork.stdout], [], [], SECONDS_MAX)[0] and (
+                more := os.read(fork.stdout.fileno(), 1 << 16)
+            ):
+                said += more
+            return subprocess.CompletedProcess(words, fork.wait(END_SECONDS_MAX), said.decode(), errors.read_text())
+        finally:
+            fork.kill()
+            fork.stdout.close()
+
+
+def command_at(node: ServerProcess, *arguments: object) -> subprocess.CompletedProcess[str]:
+    """Run `shardforge` on a node's own machine, against that node."""
+    words = [*map(str, arguments), "--host", f"127.0.0.1:{node.port}"]
+    if not node.prefix:
+        return command(*words)
+    line = [*node.prefix, sys.executable, "-m", "shardforge", *words]
+    return subprocess.run(line, capture_output=True, text=True, timeout=SECONDS_MAX, check=False)
 
 
 def fetch(port: int, path: str, host: str = "127.0.0.1") -> tuple[int, str]:

@@ -12,8 +12,9 @@ from tests.e2e.servers import ServerProcess
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]:
-    """A running server that the whole session shares."""
+    """A running server that the whole session shares. It is started as a user starts it."""
     running = ServerProcess(tmp_path_factory.mktemp("shared"), settings={"SHARDFORGE_SQL_MAX_CONNECTIONS": "60"})
+    running.forks = False
     running.start()
     yield running
     running.kill()

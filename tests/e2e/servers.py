@@ -5,22 +5,37 @@ from __future__ import annotations
 import os
 import select
 import signal
-import socket
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import psycopg
 
+from bench.servers import free_port
+from shardforge.scheduler import fast_paths
+from tests.e2e.forks import Fork
+
 READY_SECONDS_MAX = 180
 
+_watched: dict[ServerProcess, int] = {}
+"""The servers whose output is still to be looked through, and how many bytes of it were."""
 
-def free_port() -> int:
-    """A port that nothing listens on now."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+
+def logged_fast_path_failures() -> list[str]:
+    """What servers have written of failed fast paths since the last call."""
+    found = []
+    for server, seen in list(_watched.items()):
+        output = server.folder / "stderr"
+        news = output.read_bytes()[seen:] if output.exists() else b""
+        _watched[server] = seen + len(news)
+        if server.process is None:
+            del _watched[server]
+        _, message, traceback = news.decode(errors="replace").partition(fast_paths.MESSAGE)
+        if message:
+            found.append(f"{output}: {message}{traceback[:4000]}")
+    return found
 
 
 class ServerProcess:
@@ -39,10 +54,14 @@ class ServerProcess:
         self.bind_host = "127.0.0.1"
         self.prefix: tuple[str, ...] = ()
         """What is put before the command."""
+        self.forks = True
+        """Whether it may be a `Fork`. One with a prefix, or with other sources, is always a new interpreter."""
+        self.prepare: Callable[[], None] | None = None
+        """What a fork runs before the program."""
         self.port = free_port()
         self.settings = settings or {}
         self.arguments = arguments
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | Fork | None = None
 
     @property
     def data(self) -> Path:
@@ -66,24 +85,18 @@ class ServerProcess:
 
     def start(self) -> float:
         """Start, and return the seconds until it says that it is ready."""
-        command = [
-            *self.prefix,
-            sys.executable,
-            "-m",
-            "shardforge",
-            "start",
-            "--data-dir",
-            str(self.data),
-            "--bind",
-            f"{self.bind_host}:{self.port}",
-            *self.arguments,
-        ]
+        arguments = ["start", "--data-dir", str(self.data), "--bind", f"{self.bind_host}:{self.port}", *self.arguments]
         self.folder.mkdir(parents=True, exist_ok=True)
         begun = time.monotonic()
         with (self.folder / "stderr").open("ab") as errors:
-            self.process = subprocess.Popen(
-                command, stdout=subprocess.PIPE, stderr=errors, env={**os.environ, **self.settings}
-            )
+            _watched.setdefault(self, errors.tell())
+            if self.forks and not self.prefix and "PYTHONPATH" not in self.settings:
+                self.process = Fork(arguments, self.settings, self.folder / "stderr", prepare=self.prepare)
+            else:
+                command = [*self.prefix, sys.executable, "-m", "shardforge", *arguments]
+                self.process = subprocess.Popen(
+                    command, stdout=subprocess.PIPE, stderr=errors, env={**os.environ, **self.settings}
+                )
         assert self.process.stdout is not None
         seen = b""
         while b"is ready" not in seen:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +13,7 @@ import psycopg
 import pytest
 
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.commands import command
 from tests.e2e.harnesses import failover as failover_harness
 from tests.e2e.load import RETRIABLE, load
 from tests.e2e.servers import ServerProcess, free_port
@@ -38,8 +38,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 def run(*arguments: str) -> str:
     """What a command prints."""
-    command = [sys.executable, "-m", "shardforge", *arguments]
-    return subprocess.run(command, capture_output=True, check=True, timeout=60, text=True).stdout
+    done = command(*arguments)
+    done.check_returncode()
+    return done.stdout
 
 
 def test_any_node_takes_any_statement(cluster: ClusterProcesses) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -17,6 +16,7 @@ import psycopg
 import pytest
 
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.commands import command
 from tests.e2e.machines import copies, give, processes, runs
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
@@ -49,13 +49,13 @@ def founded(cluster: ClusterProcesses) -> ServerProcess:
     return machine
 
 
-def whole(cluster: ClusterProcesses, nodes: int) -> dict[str, Any]:
+def whole(cluster: ClusterProcesses, nodes: int, *, degraded: bool = False) -> dict[str, Any]:
     """The status once so many processes run, each machine has each shard once, and all rows are there."""
 
     def settled(status: dict[str, Any]) -> bool:
         return (
             [node["alive"] for node in status["nodes"]] == [True] * nodes
-            and not status["under_replicated_shards"]
+            and status["under_replicated_shards"] == (len(SHARDS) if degraded else 0)
             and all(copies(machine) == SHARDS for machine in cluster.nodes.values())
         )
 
@@ -129,7 +129,7 @@ def test_three_machines_bear_the_loss_of_each_process_and_other_numbers_of_them(
     assert set(meta["voters"]) == {node["machine"] for node in status["nodes"]}
     cluster.verify()
     assert cluster.leave(1).ended() == 0
-    whole(cluster, 4)
+    assert whole(cluster, 4, degraded=True)["health"] == "degraded", "it has had three copies of each shard"
 
 
 def test_shards_wait_for_a_missing_folder_and_recovery_reads_all_folders(cluster: ClusterProcesses) -> None:
@@ -152,10 +152,8 @@ def test_shards_wait_for_a_missing_folder_and_recovery_reads_all_folders(cluster
     children = processes(machine)
     machine.kill()
     until(lambda: not any(map(runs, children.values())))
-    command = [sys.executable, "-m", "shardforge", "recover", "--yes"]
-    part = subprocess.run([*command, machine.data / "process_2"], capture_output=True, check=False, timeout=120)
-    assert b"only a part" in part.stderr
-    subprocess.run([*command, machine.data], capture_output=True, check=True, timeout=120)
+    assert "only a part" in command("recover", "--yes", machine.data / "process_2").stderr
+    command("recover", "--yes", machine.data).check_returncode()
     assert not any(machine.data.glob("process_*"))
     machine.start()
     cluster.until(lambda status: [node["id"] for node in status["nodes"]] == [1, 4])

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -13,6 +11,7 @@ import psycopg
 import pytest
 
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.commands import command
 from tests.e2e.load import insist
 from tests.e2e.servers import ServerProcess, free_port
 
@@ -60,16 +59,9 @@ def terms(status: dict[str, Any]) -> dict[int, int]:
 
 
 def shown(cluster: ClusterProcesses, part: str) -> str:
-    command = [
-        sys.executable,
-        "-m",
-        "shardforge",
-        "cluster",
-        part,
-        "--host",
-        cluster.nodes[OBSERVER].advertised,
-    ]
-    return subprocess.run(command, capture_output=True, check=True, timeout=60, text=True).stdout
+    done = command("cluster", part, "--host", cluster.nodes[OBSERVER].advertised)
+    done.check_returncode()
+    return done.stdout
 
 
 def test_an_observer_holds_everything_and_is_not_missed(cluster: ClusterProcesses) -> None:
@@ -171,16 +163,7 @@ def read_of_the_past(node: ServerProcess) -> list[tuple[object, ...]]:
 
 
 def test_an_observer_founds_no_cluster(fresh: ServerProcess) -> None:
-    command = [
-        sys.executable,
-        "-m",
-        "shardforge",
-        "start",
-        "--data-dir",
-        str(fresh.data),
-        "--observer",
-    ]
-    refused = subprocess.run(command, capture_output=True, check=False, timeout=60, text=True)
+    refused = command("start", "--data-dir", fresh.data, "--observer")
     assert refused.returncode == 2
     assert "an observer cannot be the first node" in refused.stderr
     assert not fresh.data.exists()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -14,6 +15,7 @@ from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.load import load
 from tests.e2e.partitions import PATIENCE_SECONDS, Network, partitionable, read_only
 from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
 
 pytestmark = pytest.mark.e2e
 
@@ -41,6 +43,25 @@ def refused(connection: psycopg.Connection[tuple[object, ...]], sql: str) -> str
     return error.value.sqlstate
 
 
+def has_rows_in_its_past(server: ServerProcess) -> bool:
+    """Whether a stale read of the node's own copy finds the table, and rows in it."""
+    with psycopg.connect(server.dsn, options="-c shardforge.consistency_level=eventual") as past:
+        try:
+            return past.execute("SELECT count(*) FROM kept").fetchone() != (0,)
+        except (psycopg.errors.UndefinedTable, psycopg.OperationalError):
+            return False
+
+
+def give_each_past_rows(cluster: ClusterProcesses) -> None:
+    """The controller reads strongly, so its past cannot be asked. After a restart it has none from before the rows."""
+    controller = cluster.nodes[cluster.serving()]
+    for node in cluster.nodes.values():
+        until(partial(has_rows_in_its_past, node))
+    assert controller.stop() == 0
+    controller.start()
+    until(partial(has_rows_in_its_past, controller))
+
+
 def check_minority(server: ServerProcess, table: str) -> None:
     """It answers, with the past, and says so everywhere."""
     with read_only(server) as past:
@@ -49,17 +70,18 @@ def check_minority(server: ServerProcess, table: str) -> None:
         assert refused(past, "CREATE TABLE never (a int)") == "25006"
         assert refused(past, f"SELECT count(*) FROM {table}") == "57P03"
         past.execute("SET shardforge.consistency_level = 'eventual'")
-        past.execute(f"SELECT count(*) FROM {table}")
+        assert past.execute(f"SELECT count(*) FROM {table}").fetchone() != (0,)
 
 
 def test_a_minority_reads_only_and_comes_back_by_itself(cluster: ClusterProcesses, network: Network) -> None:
     cluster.grow(3)
     with load(cluster, movers=1, appenders=2) as clients:
+        clients.go_on()
+        give_each_past_rows(cluster)
         for led in (True, False):  # the controller is cut off, and then another
             clients.go_on()
             serving = cluster.serving()
             cut = serving if led else serving % 3 + 1
-            time.sleep(1)  # the past that is read is a second old at the most: let there be rows in it
             network.cut_off(cut, {1, 2, 3} - {cut})
             clients.go_on()
             check_minority(cluster.nodes[cut], "kept")

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from tests.e2e.commands import command
 from tests.e2e.harnesses.spread import Spread
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -34,16 +34,7 @@ def grown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Spread]:
 def shard_command(grown: Spread, *arguments: str) -> subprocess.CompletedProcess[str]:
     """What `shardforge shard` says, asked of any node."""
     node = next(reversed(grown.cluster.nodes.values()))
-    command = [
-        sys.executable,
-        "-m",
-        "shardforge",
-        "shard",
-        *arguments,
-        "--host",
-        f"{node.host}:{node.port}",
-    ]
-    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return command("shard", *arguments, "--host", f"{node.host}:{node.port}")
 
 
 def shard_of(grown: Spread, number: int) -> dict[str, Any]:

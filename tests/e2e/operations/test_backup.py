@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
 import signal
@@ -23,6 +22,7 @@ from shardforge.client import connect
 from shardforge.errors import DatabaseError
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.database_pb2_grpc import DatabaseServiceStub
+from tests.e2e.commands import command
 from tests.e2e.servers import ServerProcess, free_port
 from tests.e2e.waiting import until
 
@@ -64,9 +64,7 @@ SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM 
 
 def shardforge(*arguments: object, code: int = 0, settings: dict[str, str] | None = None) -> str:
     """What a command prints."""
-    command = [sys.executable, "-m", "shardforge", *map(str, arguments)]
-    environment = {**os.environ, **(settings or {})}
-    done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX, check=False, env=environment)
+    done = command(*arguments, settings=settings)
     assert done.returncode == code, done.stdout + done.stderr
     return done.stdout + done.stderr
 
@@ -95,8 +93,8 @@ def test_a_second_before_a_table_was_dropped(fresh: ServerProcess, other: Server
     assert pgbench(fresh, "-i", "-q").wait(SECONDS_MAX) == 0
     load = pgbench(fresh, "-n", "-c", "4", "-T", "600")
     place = tmp_path / "backups"
-    command = [sys.executable, "-m", "shardforge", "backup", "run", place, "--every", "2s", *host(fresh)]
-    running = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    line = [sys.executable, "-m", "shardforge", "backup", "run", place, "--every", "2s", *host(fresh)]
+    running = subprocess.Popen(line, stdout=subprocess.PIPE, text=True)
     try:
         until(lambda: len(list(place.glob("*/manifest"))) == 2)
         with fresh.connect() as connection:
@@ -148,8 +146,8 @@ def test_an_object_store_holds_encrypted_backups(fresh: ServerProcess, other: Se
         "AWS_ENDPOINT_URL": address,
         "AWS_ALLOW_HTTP": "true",
     }
-    command = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)]
-    store = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    line = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)]
+    store = subprocess.Popen(line, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
         until(lambda: _answers(f"{address}/moto-api/"))
         urllib.request.urlopen(urllib.request.Request(f"{address}/bucket", method="PUT"), timeout=10).close()

@@ -1,17 +1,15 @@
 """`shardforge import` on a running node: a table that fits, and nothing of a file that fails."""
 
-import subprocess
-import sys
-
 import psycopg
 import pytest
+
+from tests.e2e.commands import command
 
 pytestmark = pytest.mark.e2e
 
 
 def imported(server, *arguments):
-    command = [sys.executable, "-m", "shardforge", "import", "--to", server.dsn, *map(str, arguments)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    return command("import", "--to", server.dsn, *arguments)
 
 
 def test_files_become_tables(server, tmp_path):

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import csv
 import re
-import subprocess
-import sys
 import time
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from tests.e2e.commands import command
 from tests.e2e.servers import ServerProcess
 
 pytestmark = pytest.mark.e2e
@@ -47,8 +46,7 @@ def test_what_is_left_can_be_read_past_damage_and_what_is_missing_is_told(tmp_pa
         with node.connect() as connection, pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
             connection.execute("DELETE FROM t WHERE id = 1")
         out = tmp_path / "saved"
-        command = [sys.executable, "-m", "shardforge", "salvage", str(out), "--dsn", node.dsn]
-        saved = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        saved = command("salvage", out, "--dsn", node.dsn)
         assert saved.returncode == 1, saved.stderr
         with (out / "shardforge" / "public.t.csv").open() as file:
             kept = [int(row["id"]) for row in csv.DictReader(file)]

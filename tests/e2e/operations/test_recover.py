@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import psycopg
 import pytest
 
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.commands import command
 
 pytestmark = pytest.mark.e2e
 
@@ -19,14 +19,7 @@ SETTINGS = {"SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "2000"}  # a busy machine is 
 
 
 def recover(*arguments: str, answer: str = "") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "shardforge", "recover", *arguments],
-        input=answer,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=120,
-    )
+    return command("recover", *arguments, typed=answer)
 
 
 def test_one_node_of_three_goes_on(tmp_path: Path) -> None:
