@@ -1,5 +1,6 @@
 # Two commands matter: `make run` starts a node, `make test` proves the project. Both set up what they need.
-# Nodes run the compiled build, in the end-to-end tests and `faults` too; all other tests run the source.
+# Nodes run the compiled build, in the end-to-end tests and the simulations too; all other tests run the source.
+# The recorded answers are checked on both.
 # BUILD=plain or BUILD=compiled chooses one for everything.
 PYTHON  ?= $(shell python3 fastest_python.py || echo python3)
 PLAIN   := .venv
@@ -14,15 +15,16 @@ LOCK    := $(BIN)/pip-compile pyproject.toml --quiet --generate-hashes --allow-u
   --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 RUNS    := $(if $(filter plain,$(BUILD)),$(PLAIN),$(FAST))
 TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
-# Tests that only compute run beside those of real processes, which often wait, and give way to them.
-PYTEST  := nice $(TESTED)/bin/python -m pytest -q
+# Tests often wait, for a timeout or another process, so there are more workers than cores.
+WORKERS ?= --numprocesses=$(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
+PYTEST  := $(TESTED)/bin/python -m pytest -q $(WORKERS)
+ANSWERS := tests/golden $(sort $(shell grep -rlE '"golden"|tests\.golden' tests/unit/sql tests/unit/storage tests/unit/raft --include='test_*.py'))
 SOURCES := hatch_build.py pyproject.toml $(shell find src -type f -not -name '*.pyc')
 T       ?= tests/unit tests/property tests/golden
-NOT_SLOW = $(if $(QUICK), and not slow)
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak plan-soak sim sim-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak plan-soak sim sim-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} $(RUNS)/bin/shardforge start
@@ -44,6 +46,7 @@ $(PLAIN)/.runs: requirements-run.lock
 $(READY): $(PLAIN)/.runs requirements.lock pyproject.toml
 	$(call install,requirements.lock)
 	$(UV) --python $(PLAIN) --no-deps --no-build-isolation --editable .
+	$(BIN)/python -m compileall -q -j 0 src  # or each worker of the tests would do it
 	touch $@
 
 compiled: $(FAST)/.ready  ## the package as people install it, in an environment that shares the libraries of the other
@@ -61,8 +64,26 @@ $(FAST)/.ready: $(PLAIN)/.runs $(SOURCES)
 wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Python if there is a C compiler, else plain
 	$(BIN)/hatchling build --target wheel
 
-test: lint layers $(RUNS)/.ready  ## everything that must hold before a commit lands, on two cores: the longest parts first
-	SIM_SEEDS=20 $(MAKE) --jobs=2 QUICK=yes unit faults e2e broken types
+test: ## everything that must hold before a commit lands
+	$(MAKE) queues SIM_SEEDS=20 CHOSEN='not slow'
+
+test-all: ## every test: the slow ones too, and more seeds
+	$(MAKE) queues SIM_SEEDS=40 CHOSEN='(slow or not slow)'
+
+# The compiled build's tests cannot begin before the compiler has ended, so the others run beside it.
+queues: lint layers
+	$(MAKE) --jobs=2 $(RUNS)/.ready source-queue types
+	$(MAKE) compiled-queue
+
+source-queue: $(READY) $(TESTED)/.ready
+	$(PYTEST) -m "$(CHOSEN) and (interpreted or not simulation)" tests/sim tests/property tests/golden tests/unit
+
+compiled-queue: $(READY) $(RUNS)/.ready
+	$(RUNS)/bin/python -m pytest -q $(WORKERS) -m "$(CHOSEN) and not interpreted" tests/sim tests/e2e $(ANSWERS) \
+	  tests/unit/project/test_compiled_build.py
+
+upgrade-test: $(READY) $(RUNS)/.ready  ## three real nodes of the last release are upgraded one by one, under load
+	$(RUNS)/bin/python -m pytest -q tests/e2e/operations/test_rolling_upgrade.py
 
 check: lint types layers
 
@@ -77,16 +98,16 @@ layers: $(READY)
 	$(BIN)/lint-imports
 
 unit: $(READY) $(TESTED)/.ready  ## T=path runs a part
-	$(PYTEST) -m "not e2e$(NOT_SLOW)" $(T)
+	$(PYTEST) $(T)
 
 faults: $(READY) $(RUNS)/.ready  ## simulated clusters of the compiled build under every fault, and while members and shards change
-	nice $(RUNS)/bin/python -m pytest -q -m "not interpreted$(NOT_SLOW)" tests/sim
+	$(RUNS)/bin/python -m pytest -q $(WORKERS) -m "not interpreted" tests/sim
 
 broken: $(READY)  ## simulated clusters with a part replaced, which takes the source: broken builds must be noticed
-	nice $(BIN)/python -m pytest -q -m "interpreted$(NOT_SLOW)" tests/sim
+	$(BIN)/python -m pytest -q $(WORKERS) -m interpreted tests/sim
 
 e2e: $(READY) $(RUNS)/.ready  ## real processes of the compiled build, real drivers
-	$(RUNS)/bin/python -m pytest -q $(if $(QUICK),-m "not slow") tests/e2e tests/unit/project/test_compiled_build.py
+	$(RUNS)/bin/python -m pytest -q $(WORKERS) tests/e2e tests/unit/project/test_compiled_build.py
 
 bench: $(READY) $(RUNS)/.ready  ## one node beside PostgreSQL, three beside synchronous standbys and etcd; about 45 minutes
 	$(RUNS)/bin/python -m bench.versus_postgres

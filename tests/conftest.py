@@ -1,4 +1,4 @@
-"""How tests run: asynchronous ones in an event loop of their own. Also what compiled builds leave out.
+"""How tests run: from one queue, and asynchronous ones in an event loop of their own.
 
 Hypothesis tries the same few examples each time, unless `HYPOTHESIS_PROFILE=soak`.
 """
@@ -12,9 +12,11 @@ from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
+from xdist.scheduler import LoadFileScheduling
 
-from shardforge.scheduler import yielding
+from shardforge.scheduler import fast_paths, yielding
 from shardforge.telemetry import COMPILED
+from tests.e2e.servers import logged_fast_path_failures
 from tests.peers import run
 from tests.yields import Counting
 
@@ -23,19 +25,45 @@ settings.register_profile("quick", settings.get_profile("soak"), max_examples=60
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "quick"))
 
 
+SIMULATIONS = "tests/sim/"
+
+
+class Queue(LoadFileScheduling):
+    """Workers take whole files, whose tests may share a cluster. Simulations share nothing and are long: one each."""
+
+    def _split_scope(self, nodeid: str) -> str:
+        return nodeid if nodeid.startswith(SIMULATIONS) else super()._split_scope(nodeid)
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> Queue:
+    return Queue(config, log)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the simulations. In the compiled build, skip tests that put another function in the place of one."""
+    if item.nodeid.startswith(SIMULATIONS):
+        item.add_marker("simulation")
+    if COMPILED and item.get_closest_marker("interpreted"):
+        item.add_marker(pytest.mark.skip(reason="calls are bound in the compiled build"))
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Leave out, in the compiled build, tests that put another function in the place of a compiled one."""
-    if COMPILED:
-        for item in items:
-            if item.get_closest_marker("interpreted"):
-                item.add_marker(pytest.mark.skip(reason="calls are bound in the compiled build"))
+    """`TEST_ORDER=reversed` shows whether a test needs what an earlier one has left."""
+    if os.environ.get("TEST_ORDER") == "reversed":
+        files = {path: place for place, path in enumerate(dict.fromkeys(item.path for item in items))}
+        items.reverse()
+        items.sort(key=lambda item: files[item.path])
 
 
-def pytest_collection_finish() -> None:
-    """The collector need not look through thousands of tests and all modules again and again."""
+def pytest_configure() -> None:
+    gc.set_threshold(5_000)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def old_objects_rest() -> None:
+    """The collector need not look through all modules, and what earlier files have cached, again and again."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(5_000)
 
 
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
@@ -45,6 +73,17 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     given = {name: pyfuncitem.funcargs[name] for name in pyfuncitem._fixtureinfo.argnames}
     run(given.get("loop", "uvloop"), lambda: pyfuncitem.obj(**given))
     return True
+
+
+@pytest.fixture(autouse=True)
+def no_fast_path_fails() -> Iterator[None]:
+    """The ordinary way gives the right answer after a fast path has failed, so no assertion of a test would notice."""
+    failures = fast_paths.failures
+    before = failures.count
+    yield
+    assert failures.count == before, "a fast path has failed: the captured log has the traceback"
+    logged = logged_fast_path_failures()
+    assert not logged, "\n".join(logged)
 
 
 @pytest.fixture
