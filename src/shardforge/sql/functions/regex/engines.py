@@ -79,17 +79,21 @@ class Match:
         return None if begin < 0 else self._text[begin:end]
 
 
+NEAR: Final = 1_000
+PLACES_KEPT: Final = 4
+"""The search for a group's bounds asks in turn for places at the begin, the middle and the end of a match."""
+
+
 class Subject:
     """A text to be searched, with its UTF-8 form and the way between their places."""
 
-    __slots__ = ("_characters", "_passed", "data", "slow", "text")
+    __slots__ = ("_places", "data", "slow", "text")
 
     def __init__(self, text: str) -> None:
         self.text = text
         self.data = sliced.encoded(text, "surrogatepass")
-        self._characters = 0
-        self._passed = 0
-        """The last position that was asked for, kept in characters and in bytes."""
+        self._places = [[0, 0]]
+        """Places that were asked for, each in characters and in bytes."""
         self.slow = len(self.data) > LARGE_TEXT
         """Whether the next search may take long; the last one tells."""
 
@@ -97,21 +101,30 @@ class Subject:
         """The place of a character among the bytes."""
         if len(self.data) == len(self.text):
             return character
-        pieces = _between(self.text, *sorted((self._characters, character)))
+        place = self._near(character, 0)
+        pieces = _between(self.text, *sorted((place[0], character)))
         distance = sum(len(piece.encode("utf-8", "surrogatepass")) for piece in pieces)
-        self._passed += distance if character > self._characters else -distance
-        self._characters = character
-        return self._passed
+        place[:] = character, place[1] + (distance if character > place[0] else -distance)
+        return place[1]
 
     def character(self, byte: int) -> int:
         """The place of a byte among the characters."""
         if len(self.data) == len(self.text) or byte < 0:
             return byte
-        pieces = _between(self.data, *sorted((self._passed, byte)))
+        place = self._near(byte, 1)
+        pieces = _between(self.data, *sorted((place[1], byte)))
         distance = sum(len(piece.translate(None, _CONTINUATIONS)) for piece in pieces)
-        self._characters += distance if byte > self._passed else -distance
-        self._passed = byte
-        return self._characters
+        place[:] = place[0] + (distance if byte > place[1] else -distance), byte
+        return place[0]
+
+    def _near(self, wanted: int, unit: int) -> list[int]:
+        """The known place to move from. One that is far away is copied, because it may be asked for again."""
+        places = self._places
+        place = places[0] if len(places) == 1 else min(places, key=lambda known: abs(known[unit] - wanted))
+        if abs(place[unit] - wanted) > NEAR:
+            place = place.copy()
+            self._places = [place, *places[: PLACES_KEPT - 1]]
+        return place
 
 
 def _between(value: AnyStr, start: int, end: int) -> Iterable[AnyStr]:
