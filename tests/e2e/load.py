@@ -88,6 +88,7 @@ def insist(cluster: ClusterProcesses, work: Callable[[Connection], T]) -> T:
             retriable = error.sqlstate is None or error.sqlstate in RETRIABLE
             if not retriable or time.monotonic() > deadline:
                 raise
+        time.sleep(0.02)
 
 
 def _prepare(connection: Connection) -> None:

@@ -27,13 +27,21 @@ STARVED_SHARE = 0.8
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """Three nodes. Each test leaves all of them running, but for the last one."""
+    """Three nodes. Each test leaves all of them running."""
     made = ClusterProcesses(tmp_path_factory.mktemp("cluster"))
     try:
         made.grow(3)
         yield made
     finally:
         made.kill()
+
+
+@pytest.fixture
+def own(tmp_path: Path) -> Iterator[ClusterProcesses]:
+    """A cluster without nodes yet, for a test that changes its members."""
+    made = ClusterProcesses(tmp_path)
+    yield made
+    made.kill()
 
 
 def run(*arguments: str) -> str:
@@ -52,11 +60,10 @@ def test_any_node_takes_any_statement(cluster: ClusterProcesses) -> None:
         with node.connect() as connection:
             rows = connection.execute("SELECT a FROM t1 UNION SELECT a FROM t2 UNION SELECT a FROM t3")
             assert sorted(rows) == [(1,), (2,), (3,)]
-    status = cluster.status()
-    assert [node["alive"] for node in status["nodes"]] == [True, True, True]
+    status = cluster.until(lambda found: [node["alive"] for node in found["nodes"]] == [True, True, True])
     assert all(shard["voters"] == [1, 2, 3] for shard in status["shards"])
     port = cluster.nodes[3].port
-    assert "node 1 serves" in run("cluster", "events", "--host", f"127.0.0.1:{port}")
+    assert f"node {status['serving_node']} serves" in run("cluster", "events", "--host", f"127.0.0.1:{port}")
 
 
 def test_what_one_node_has_acknowledged_is_read_at_the_others(cluster: ClusterProcesses) -> None:
@@ -158,15 +165,9 @@ def test_clients_of_other_nodes_get_no_error_when_the_controller_is_lost(cluster
     cluster.verify()
 
 
-def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(tmp_path: Path) -> None:
-    cluster = ClusterProcesses(tmp_path, settings={"SHARDFORGE_REPLICATION_FACTOR": "5"})
-    try:
-        grow_and_shrink(cluster)
-    finally:
-        cluster.kill()
-
-
-def grow_and_shrink(cluster: ClusterProcesses) -> None:
+def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(own: ClusterProcesses) -> None:
+    cluster = own
+    cluster.settings["SHARDFORGE_REPLICATION_FACTOR"] = "5"
     cluster.grow(1)
     with load(cluster) as clients:
         for count in (3, 5):
@@ -224,7 +225,9 @@ def test_all_nodes_killed_come_back_and_one_at_another_port(cluster: ClusterProc
     cluster.verify()
 
 
-def test_a_node_that_was_given_up_stops_when_it_comes_back(cluster: ClusterProcesses) -> None:
+def test_a_node_that_was_given_up_stops_when_it_comes_back(own: ClusterProcesses) -> None:
+    cluster = own
+    cluster.grow(3)
     lost = cluster.serving() % 3 + 1
     cluster.nodes[lost].kill()
     other = next(node for node in cluster.nodes.values() if node.process is not None)

@@ -256,3 +256,5 @@ def test_followers_go_on_when_the_controller_dies(cluster: ClusterProcesses) -> 
     for reader in readers:
         until(lambda r=reader: r.execute("SELECT count(*) FROM kept").fetchone() == (11,))
         reader.close()
+    cluster.nodes[serving].start()
+    cluster.settle()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -20,10 +21,10 @@ pytestmark = pytest.mark.e2e
 OBSERVER = 4
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
     """Three voters and an observer."""
-    made = ClusterProcesses(tmp_path_factory.mktemp("observers"))
+    made = ClusterProcesses(tmp_path)
     try:
         made.grow(3)
         insist(made, lambda connection: connection.execute("CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY, v int)"))

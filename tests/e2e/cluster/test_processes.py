@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import socket
 from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
@@ -30,37 +29,31 @@ METRICS_PORT = "SHARDFORGE_MONITORING_METRICS_PORT"
 Client = psycopg.Connection[tuple[object, ...]]
 
 
-@pytest.fixture(scope="module")
-def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]:
+@pytest.fixture
+def machine(tmp_path: Path) -> Iterator[ServerProcess]:
     """Two processes in a fresh directory, each with a shard of rows; clients use TLS."""
-    folder = tmp_path_factory.mktemp("machine")
-    certificate, key = Authority(folder).certificate("server")
+    certificate, key = Authority(tmp_path).certificate("server")
     tls = {"SHARDFORGE_SECURITY_TLS_CERTIFICATE": str(certificate), "SHARDFORGE_SECURITY_TLS_KEY": str(key)}
     settings = {
         "SHARDFORGE_SHARDING_STRATEGY": "hash",
         "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "2",
         "SHARDFORGE_SQL_MAX_CONNECTIONS": str(CONNECTIONS_MAX),
-        METRICS_PORT: str(until(two_free_ports)),
+        METRICS_PORT: str(free_port()),
     }
-    made = ServerProcess(folder, settings=tls | settings, arguments=("--processes", "2"))
+    made = ServerProcess(tmp_path, settings=tls | settings, arguments=("--processes", "2"))
     made.start()
     try:
         until(lambda: len(alive(made)) == 2)
         give(made, 2, 2)
         give(made, 1, 1)
+        with made.connect() as client:
+            client.execute("CREATE TABLE t (id int PRIMARY KEY, v int)")
+            client.execute("INSERT INTO t SELECT g, g FROM generate_series(0, 99) g")
         yield made
     finally:
         children = processes(made) if made.process is not None else {}
         made.kill()
         until(lambda: not any(map(runs, children.values())))
-
-
-def two_free_ports() -> int:
-    """The first of two that follow each other; 0: try again."""
-    port = free_port()
-    with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port + 1)):
-        return port
-    return 0
 
 
 def alive(machine: ServerProcess) -> list[int]:
@@ -107,7 +100,7 @@ def one_on_each(machine: ServerProcess) -> tuple[Client, Client]:
 def test_clients_of_two_processes_share_one_database(machine: ServerProcess) -> None:
     one, two = one_on_each(machine)
     with one, two:
-        one.execute("CREATE TABLE t (id int PRIMARY KEY, v int); CREATE SEQUENCE numbers")
+        one.execute("TRUNCATE t; CREATE SEQUENCE numbers")
         with two.cursor() as cursor, cursor.copy("COPY t FROM STDIN") as copy:
             for n in range(100):
                 copy.write_row((n, n))

@@ -26,6 +26,7 @@ def grown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Spread]:
     try:
         made.load(3)
         made.join(2)
+        made.kill()  # now, while replicas move to the new nodes
         yield made
     finally:
         made.close()
@@ -43,7 +44,6 @@ def shard_of(grown: Spread, number: int) -> dict[str, Any]:
 
 
 def test_shards_spread_over_nodes_that_join_although_one_dies_in_mid_move(grown: Spread) -> None:
-    grown.kill()
     grown.spread(LASTING_SECONDS)
     shards = grown.cluster.status()["shards"]
     assert len(shards) > 8, "they were split"

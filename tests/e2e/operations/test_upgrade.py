@@ -16,6 +16,7 @@ import pytest
 from shardforge.storage.layout import DataDirectory
 from shardforge.versions import NEWEST
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.load import insist
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
 from tests.golden.releases import source_of
@@ -34,6 +35,7 @@ def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
 
 
 def write(connection: psycopg.Connection, stage: int) -> None:
+    connection.execute(f"DROP TABLE IF EXISTS t{stage}")
     connection.execute(f"CREATE TABLE t{stage} (id int PRIMARY KEY, s text, a int[])")
     with connection.cursor().copy(f"COPY t{stage} (id, s) FROM STDIN") as copy:
         copy.write("".join(f"{number}\trow {number}\n" for number in range(1, ROWS)))
@@ -71,14 +73,13 @@ def test_nothing_is_lost(
         *others, early = (cluster.add() for _ in range(3))
         until(lambda: has_three_voters(early))
         monkeypatch.setenv("PGPASSWORD", "a good one")
-        with cluster.connect() as connection:
-            connection.execute("ALTER ROLE shardforge PASSWORD 'a good one'")
-            write(connection, 0)
+        # On a busy machine these releases change their leader amid a statement, and end its session.
+        insist(cluster, lambda connection: connection.execute("ALTER ROLE shardforge PASSWORD 'a good one'"))
+        insist(cluster, lambda connection: write(connection, 0))
         end(early)
         upgrade(early)
         until(lambda: logged(early, "stop all nodes") and any(logged(node, "speaks versions 3") for node in others))
-        with others[0].connect() as connection:
-            write(connection, 1)  # the upgraded node gets this from the others' logs
+        insist(cluster, lambda connection: write(connection, 1))  # the upgraded node gets this from the others' logs
         for node in others:
             end(node)
         for node in others:
