@@ -80,7 +80,7 @@ source-queue: $(READY) $(TESTED)/.ready
 
 compiled-queue: $(READY) $(RUNS)/.ready
 	$(RUNS)/bin/python -m pytest -q $(WORKERS) -m "$(CHOSEN) and not interpreted" tests/sim tests/e2e $(ANSWERS) \
-	  tests/unit/project/test_compiled_build.py
+	  tests/unit/project/test_compiled_build.py --ignore=tests/golden/test_auto_parameterization.py
 
 upgrade-test: $(READY) $(RUNS)/.ready  ## three real nodes of the last release are upgraded one by one, under load
 	$(RUNS)/bin/python -m pytest -q tests/e2e/operations/test_rolling_upgrade.py

@@ -35,7 +35,6 @@ def test_a_shard_moves_under_every_fault() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_shards_that_are_asked_much_are_split(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "SHARD_LOAD_MAX", 4)
     monkeypatch.setattr(splitpoint, "SAMPLE_MIN", 12)
@@ -55,7 +54,6 @@ def test_shards_that_are_asked_much_are_split(monkeypatch: pytest.MonkeyPatch) -
     assert len(cut) >= 2
 
 
-@pytest.mark.interpreted
 def test_conditions_are_evaluated_where_shards_are_led(monkeypatch: pytest.MonkeyPatch) -> None:
     """The table's definition changes all the time, and what is read by an index is compared with what is sifted."""
     left_out = 0

@@ -152,7 +152,7 @@ def test_a_process_that_hangs_gets_no_more_clients() -> None:
 def test_the_table_of_nodes_has_a_machines_processes_together() -> None:
     def node(number: int, machine: int) -> dict[str, Any]:
         known = {"address": "a", "state": "active", "alive": True, "serving": True, "replicas": 1, "leaders": 1}
-        return {"id": number, "machine": machine, "silent_seconds": 0, **known}
+        return {"id": number, "machine": machine, "silent_seconds": 0, "version": "0.4.0", **known}
 
     table = nodes({"nodes": [node(1, 1), node(2, 2), node(3, 1)]})
     assert list(table.columns[0].cells) == ["1", "└ 3", "2"]

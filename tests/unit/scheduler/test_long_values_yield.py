@@ -66,7 +66,7 @@ CALLS: dict[str, tuple[Any, ...]] = {
     "json_strip_nulls(json)": (ITEMS,),
     "jsonb_pretty(jsonb)": (TREE,),
     "jsonb_strip_nulls(jsonb)": (TREE,),
-    "jsonb_exists_any(jsonb,text[])": (TREE, Array(("x",) * PARTS)),
+    "jsonb_exists_any(jsonb,text[])": (Jsonb(["y"]), Array(("x",) * PARTS)),
     "like_escape(text,text)": (WORDS, "o"),
     "replace(text,text,text)": (WORDS * EACH, "o", "0"),
     "similar_to_escape(text,text)": (WORDS, "o"),

@@ -61,7 +61,7 @@ async def at_rest(node: Node) -> None:
             or store.coordinator.memory.used
             or intents(node)
         ):
-            await asyncio.sleep(0)
+            await asyncio.sleep(0.01)  # counting the intents in every turn would take the time from their removal
     assert not any(one.streams for one in leaders(node))
 
 
