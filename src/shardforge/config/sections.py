@@ -269,7 +269,10 @@ class ShardingConfig:
         SYSTEM,
     )
     rest_sec: int = key(
-        60, *_SECONDS, "A shard that was split, merged or moved rests so long. A step that spreads load is not undone."
+        60,
+        *_SECONDS,
+        "After a split, merge or move, the controller leaves a shard alone for this many seconds."
+        " Moves that spread load may follow one another sooner, but none is reversed in that time.",
     )
     rebalance_threshold: float = key(
         0.2,
