@@ -169,15 +169,18 @@ def spread(controller: ClusterController) -> dict[int, int]:
 @given_by(on_four)
 async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None:
     serving, controller = await four.settled()
+    controller.rest(*map(ShardId, SHARDS))  # or it would even them out by itself
     session = session_of(serving)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
     rows = "SELECT g, repeat('x', 100) FROM generate_series(1, 500) g"
     await run(session, f"INSERT INTO t {rows}")
-    assert [*spread(controller).values()] == [2, 2, 2, 3]
-    controller.rest(*map(ShardId, SHARDS))  # or it would even them out by itself
-    source, target = [*spread(controller)][:2]
-    shard = next(s for s in SHARDS if {source, target} & voters(controller, s) == {source})
-    await serving.operations.move(ShardId(shard), NodeId(source), NodeId(target))
+    await until(lambda: not controller.history.under_way)
+    # Which replicas the new cluster has dropped depends on the order of its first elections.
+    emptiest, second, _, fullest = counts = spread(controller)
+    if counts[emptiest] != 1:
+        source, target = (emptiest, second) if counts[emptiest] else (fullest, emptiest)
+        shard = next(s for s in SHARDS if {source, target} & voters(controller, s) == {source})
+        await serving.operations.move(ShardId(shard), NodeId(source), NodeId(target))
     await until(lambda: [*spread(controller).values()] == [1, 2, 3, 3])
     other = next(node for node in four.nodes.values() if node is not serving)
     with pytest.raises(DatabaseError) as caught:
