@@ -7,6 +7,7 @@ import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -351,27 +352,47 @@ async def test_a_restart_reads_the_graph_from_its_file(tmp_path: Path, monkeypat
     assert not file.exists()
 
 
-def test_every_node_uses_the_index_also_after_the_controller_is_lost() -> None:
+def searches_by_the_index(connection: psycopg.Connection, number: int) -> int:
+    """Find a new row before and after its commit. Says how many of the two searches the index served."""
     scans = "select idx_scan from pg_stat_user_indexes where indexrelname = 'i'"
+    query, around = "select id from t order by v <-> %s limit 1", f"[{number},7,7,7]"
+    [(before,)] = connection.execute(scans).fetchall()
+    with connection.transaction():
+        connection.execute("insert into t values (%s, 0, %s)", (number, around))
+        assert connection.execute(query, (around,)).fetchall() == [(number,)]
+    assert connection.execute(query, (around,)).fetchall() == [(number,)]
+    [(after,)] = connection.execute(scans).fetchall()
+    return after - before
+
+
+def test_every_node_uses_the_index_also_after_the_controller_is_lost() -> None:
+    numbers = count(-1, -1)
     with cluster(nodes=3) as made:
-        with psycopg.connect(made.dsn, autocommit=True) as connection:
-            connection.execute("create extension vector; create table t (id int primary key, tenant int, v vector(4))")
-            connection.execute(f"create index i on t using hnsw (v vector_l2_ops); {FILL}".encode())
-        for number in (-1, -2):
-            controller = made.serving
+
+        def term_of_the_table(node: int) -> int:
+            return made._running[node].host.replicas[1].term
+
+        def search_beside(controller: int) -> None:
             other = next(node for node in made.nodes if node != controller)
             instance = made._running[other].instance
             assert instance is not None
             assert instance.vectors is not None
             with psycopg.connect(made.node_dsn(other), autocommit=True) as connection:
-                query = "select id from t order by v <-> %s limit 1"
-                connection.execute(query, ("[0,0,0,0]",))  # the first search has the index built
-                made._do(instance.vectors.settled())
-                [(before,)] = connection.execute(scans).fetchall()
-                with connection.transaction():
-                    connection.execute("insert into t values (%s, 0, %s)", (number, f"[{number},7,7,7]"))
-                    assert connection.execute(query, (f"[{number},7,7,7]",)).fetchall() == [(number,)]
-                assert connection.execute(query, (f"[{number},7,7,7]",)).fetchall() == [(number,)]
-                assert connection.execute(scans).fetchall() == [(before + 2,)]
-            if number == -1:
-                made.stop(controller)
+                term = served = 0
+                # The controller may move the table's leader, and a search right after that does without the index.
+                while term != term_of_the_table(other):
+                    term = term_of_the_table(other)
+                    connection.execute("select id from t order by v <-> '[0,0,0,0]' limit 1")  # has the index built
+                    made._do(instance.vectors.settled())
+                    served = searches_by_the_index(connection, next(numbers))
+                assert served == 2
+
+        with psycopg.connect(made.dsn, autocommit=True) as connection:
+            connection.execute("create extension vector; create table t (id int primary key, tenant int, v vector(4))")
+            connection.execute(f"create index i on t using hnsw (v vector_l2_ops); {FILL}".encode())
+        stores = [node.store for node in made._running.values()]
+        # A search also does without the index while most rows are unresolved.
+        made._do(until(lambda: not any(store.metrics()["commit_marks"] for store in stores)))
+        search_beside(made.serving)
+        made.stop(made.serving)
+        search_beside(made.serving)
