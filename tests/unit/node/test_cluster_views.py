@@ -58,12 +58,13 @@ def test_a_waiter_is_shown_with_its_kind_of_lock(clients: list[psycopg.Connectio
     waiter.execute("BEGIN")
     with ThreadPoolExecutor(1) as pool:
         waiting, deadline = pool.submit(waiter.execute, statement), time.monotonic() + 30
-        while shown(watcher, pid, "wait_event_type") != ("Lock",) and time.monotonic() < deadline:
+        # One query reads all columns: if the row's leader moves, the waiter is in no queue until it has asked again.
+        columns = "wait_event_type, state, query, wait_event"
+        while (found := shown(watcher, pid, columns))[0] != "Lock" and time.monotonic() < deadline:
             assert not waiting.done()
-        found = shown(watcher, pid, "state, query, wait_event")
         holder.execute("COMMIT")
     waiter.execute("COMMIT")
-    assert found == ("active", statement, event)
+    assert found == ("Lock", "active", statement, event)
 
 
 def test_counters_of_tables_add_up_over_all_nodes(clients: list[psycopg.Connection]) -> None:
@@ -79,9 +80,10 @@ def test_counters_of_tables_add_up_over_all_nodes(clients: list[psycopg.Connecti
 
 def test_a_read_by_key_waits_for_a_locked_table_at_every_node(clients: list[psycopg.Connection]) -> None:
     for holder, reader in zip(clients, [*clients[1:], clients[0]], strict=True):
-        reader.execute("SET lock_timeout = 50")
         reader.execute("SELECT n FROM t WHERE id = 1")
         holder.execute("BEGIN; LOCK TABLE t")
+        reader.execute("SET lock_timeout = 50")
         with pytest.raises(psycopg.errors.LockNotAvailable):
             reader.execute("SELECT n FROM t WHERE id = 1")
+        reader.execute("RESET lock_timeout")  # even a free lock takes a round of messages
         holder.execute("COMMIT")
