@@ -54,7 +54,7 @@ class Writer(threading.Thread):
                 connection.execute("INSERT INTO moved VALUES (%s, 1, %s)", (key, there[1]))
             self.rows[key] = (1, there[1])
         elif value == 2:
-            moved = key + 10**6
+            moved = 10**6 + self.committed * WRITERS + self._number  # a key may be inserted and moved again
             connection.execute("UPDATE moved SET id = %s WHERE id = %s", (moved, key))
             self.rows[moved] = there
         else:
