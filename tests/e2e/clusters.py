@@ -20,6 +20,8 @@ SETTLE_SECONDS_MAX = 60.0
 VERIFY_SECONDS = 30.0
 INCOMPLETE = 3
 """The exit code of `cluster verify` when some replica could not be asked."""
+STEADY = {"SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "1000"}
+"""For tests that need the controller to stay: an election takes a stall of three seconds, not of half a second."""
 
 
 class ClusterProcesses:

@@ -16,7 +16,7 @@ from bench.tpcc.loading import load
 from bench.tpcc.results import Results
 from bench.tpcc.schema import Scale
 from bench.tpcc.terminals import Load, run
-from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.partitions import Network, partitionable, read_only
 from tests.slow import slow_after
 
@@ -24,9 +24,9 @@ pytestmark = pytest.mark.e2e
 
 SCALE = Scale(warehouses=2, items=150, customers=12)
 SETTINGS = {
+    **STEADY,
     "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "3",
     "SHARDFORGE_SECURITY_AUTHENTICATION": "trust",
-    "SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "1000",  # a busy machine is no reason for an election here
 }
 SEED = 11
 TERMINALS = 6

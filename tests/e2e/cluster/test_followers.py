@@ -12,9 +12,9 @@ import psycopg
 import pytest
 
 import shardforge.client
-from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.servers import ServerProcess
-from tests.e2e.waiting import until
+from tests.e2e.waiting import SECONDS_MAX, until
 
 pytestmark = pytest.mark.e2e
 
@@ -26,7 +26,7 @@ Connection = psycopg.Connection[tuple[Any, ...]]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
     trust = {"SHARDFORGE_SECURITY_AUTHENTICATION": "trust"}
-    made = ClusterProcesses(tmp_path_factory.mktemp("followers"), settings=trust)
+    made = ClusterProcesses(tmp_path_factory.mktemp("followers"), settings=STEADY | trust)
     made.grow(3)
     yield made
     made.kill()
@@ -240,7 +240,8 @@ def test_followers_go_on_when_the_controller_dies(cluster: ClusterProcesses) -> 
         until(lambda r=reader: r.execute("SELECT count(*) FROM kept").fetchone() == (10,))
     cluster.nodes[serving].kill()
     end = time.monotonic() + 3
-    while time.monotonic() < end:
+    while time.monotonic() < end or cluster.status()["serving_node"] in (None, serving):
+        assert time.monotonic() < end + SECONDS_MAX, "no other node becomes the controller"
         for reader in readers:
             assert reader.execute("SELECT count(*) FROM kept").fetchone() == (10,)
 

@@ -11,7 +11,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.commands import command
 from tests.e2e.load import insist
 from tests.e2e.servers import ServerProcess, free_port
@@ -24,7 +24,7 @@ OBSERVER = 4
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
     """Three voters and an observer."""
-    made = ClusterProcesses(tmp_path)
+    made = ClusterProcesses(tmp_path, settings=STEADY)
     try:
         made.grow(3)
         insist(made, lambda connection: connection.execute("CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY, v int)"))
@@ -45,7 +45,7 @@ def figures(port: int) -> dict[str, float]:
 
 def learns_everything(status: dict[str, Any]) -> bool:
     return all(
-        shard["voters"] == [1, 2, 3] and shard["learners"] == [OBSERVER] and not shard["lag"][str(OBSERVER)]
+        shard["voters"] == [1, 2, 3] and shard["learners"] == [OBSERVER] and shard["lag"].get(str(OBSERVER)) == 0
         for shard in status["shards"]
     )
 

@@ -13,13 +13,13 @@ import pytest
 
 from shardforge.storage.wal.format import unpack_mark
 from shardforge.storage.wal.recovery import segment_name
-from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.clusters import STEADY, ClusterProcesses
 
 pytestmark = pytest.mark.e2e
 
 SETTINGS = {
+    **STEADY,
     "SHARDFORGE_RAFT_SNAPSHOT_INTERVAL_ENTRIES": "100",
-    "SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "1000",  # a busy machine is no reason for an election here
     "SHARDFORGE_RAFT_MAX_LOG_ENTRIES": "2000",
     "SHARDFORGE_STORAGE_SCRUB_RATE": "1MB",
     "SHARDFORGE_STORAGE_BLOCK_CACHE_SIZE": "1MB",  # so that readers read files

@@ -22,7 +22,7 @@ from shardforge.node.space import DiskWatch
 from shardforge.storage.layout import DataDirectory
 from shardforge.txn.coordinator import Isolation
 from shardforge.txn.store import Store, open_store
-from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.harnesses import full_disk as full_disk_harness
 from tests.e2e.harnesses.full_disk import NoDiskError, fill
 from tests.e2e.servers import ServerProcess
@@ -156,7 +156,7 @@ async def test_a_value_that_finds_no_room_in_the_log_is_refused_and_keeps_nobody
 
 
 def test_a_cluster_goes_on_when_the_disk_of_its_controller_is_full(tmp_path: Path) -> None:
-    cluster = ClusterProcesses(tmp_path)
+    cluster = ClusterProcesses(tmp_path, settings=STEADY)
     with small_disk(tmp_path / "n1") as disk:
         try:
             cluster.grow(3)
