@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import datetime as dt
-import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 from typing import Any
 
@@ -14,6 +14,7 @@ import pytest
 from psycopg import sql
 
 from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
 
 pytestmark = pytest.mark.e2e
 
@@ -91,17 +92,27 @@ def test_pipeline_and_named_statements(server: ServerProcess) -> None:
         assert [cursor.fetchone() for cursor in cursors] == [(n + 1,) for n in range(20)]
 
 
+def run_and_cancel(server: ServerProcess, connection: psycopg.Connection[Any], statement: str) -> None:
+    """Send a cancel request once the server runs the statement. One that came earlier would be ignored."""
+    running = "SELECT 1 FROM pg_stat_activity WHERE pid = %s AND state = 'active' AND query = %s"
+    pid = connection.info.backend_pid
+    with ThreadPoolExecutor(1) as pool, server.connect() as judge:
+        outcome = pool.submit(connection.execute, statement)
+        try:
+            until(lambda: outcome.done() or judge.execute(running, (pid, statement)).fetchone())
+        finally:
+            connection.cancel_safe()
+        outcome.result()
+
+
 def test_cancel_ends_a_lock_wait(server: ServerProcess) -> None:
     with server.connect(autocommit=False) as holder, server.connect(autocommit=False) as waiter:
         holder.execute("CREATE TABLE held (id int PRIMARY KEY, n int)")
         holder.execute("INSERT INTO held VALUES (1, 0)")
         holder.commit()
         holder.execute("UPDATE held SET n = 1")
-        timer = threading.Timer(0.3, waiter.cancel_safe)
-        timer.start()
         with pytest.raises(psycopg.errors.QueryCanceled):
-            waiter.execute("UPDATE held SET n = 2")
-        timer.join()
+            run_and_cancel(server, waiter, "UPDATE held SET n = 2")
         waiter.rollback()
         holder.commit()
         assert waiter.execute("SELECT n FROM held").fetchone() == (1,)
@@ -115,11 +126,8 @@ def test_a_statement_that_only_computes_is_cancelled_and_timed_out(server: Serve
             with pytest.raises(psycopg.errors.QueryCanceled, match="statement timeout"):
                 connection.execute(busy)
         connection.execute("SET statement_timeout = 0")
-        timer = threading.Timer(0.3, connection.cancel_safe)
-        timer.start()
         with pytest.raises(psycopg.errors.QueryCanceled, match="user request"):
-            connection.execute(busy)
-        timer.join()
+            run_and_cancel(server, connection, busy)
         with pytest.raises(psycopg.errors.QueryCanceled, match="user request"):
             connection.execute(f"{busy} WHERE pg_cancel_backend(pg_backend_pid())")
         with pytest.raises(psycopg.errors.QueryCanceled, match="user request"):
