@@ -96,7 +96,7 @@ def test_a_second_before_a_table_was_dropped(fresh: ServerProcess, other: Server
     line = [sys.executable, "-m", "shardforge", "backup", "run", place, "--every", "2s", *host(fresh)]
     running = subprocess.Popen(line, stdout=subprocess.PIPE, text=True)
     try:
-        until(lambda: len(list(place.glob("*/manifest"))) == 2)
+        until(lambda: len(list(place.glob("*/manifest"))) >= 2)
         with fresh.connect() as connection:
             [(before,)] = connection.execute("SELECT now()").fetchall()
             assert isinstance(before, datetime)

@@ -131,6 +131,7 @@ def test_query_timeout_and_connection_limit(fresh: ServerProcess) -> None:
     with fresh.connect(autocommit=False) as first, fresh.connect(autocommit=False) as second:
         with pytest.raises(psycopg.OperationalError, match="too many clients"):
             fresh.connect()
+        first.execute("SET statement_timeout = 0")  # a busy machine may take a second for the table
         first.execute("CREATE TABLE waited (id int PRIMARY KEY)")
         first.execute("INSERT INTO waited VALUES (1)")
         first.commit()

@@ -29,6 +29,8 @@ def test_one_node_of_three_goes_on(tmp_path: Path) -> None:
         with made.connect() as connection:
             connection.execute("CREATE TABLE t (a int PRIMARY KEY, b text UNIQUE)")
             for start in range(0, ROWS, 100):
+                if start == ROWS - 200:
+                    made.verify()  # the node that survives has all but the last two commits, however it lags
                 fill = "INSERT INTO t SELECT g, 'row ' || g FROM generate_series(%s::int, %s) g"
                 connection.execute(fill, (start, start + 99))
         last = made.nodes[3]
