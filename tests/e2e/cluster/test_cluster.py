@@ -12,7 +12,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.commands import command
 from tests.e2e.harnesses import failover as failover_harness
 from tests.e2e.load import RETRIABLE, load
@@ -227,6 +227,7 @@ def test_all_nodes_killed_come_back_and_one_at_another_port(cluster: ClusterProc
 
 def test_a_node_that_was_given_up_stops_when_it_comes_back(own: ClusterProcesses) -> None:
     cluster = own
+    cluster.settings |= STEADY  # a new controller would count the silence from the start
     cluster.grow(3)
     lost = cluster.serving() % 3 + 1
     cluster.nodes[lost].kill()
