@@ -294,7 +294,8 @@ async def test_a_cancelled_call_is_rolled_back(node: Node, client: AsyncClient) 
     assert node.server is not None
     calls = node.sessions.clients
     async with row_locked(node, client):
-        for end in ("cancel", "timeout", "close", "statement_timeout"):
+        ends = ["cancel", "timeout", "close", "statement_timeout"]
+        for end in ends:
             other = connect_async(f"127.0.0.1:{node.address[1]}")
             options: dict[str, Any] = {}
             if end == "timeout":
@@ -302,7 +303,10 @@ async def test_a_cancelled_call_is_rolled_back(node: Node, client: AsyncClient) 
             elif end == "statement_timeout":
                 options["settings"] = {"statement_timeout": "50ms"}
             task = await blocked(other, **options)
-            await until(lambda: waiting(node))
+            await until(lambda task=task: waiting(node) or task.done())
+            if task.done():  # on a busy machine the time can be up before the statement has begun
+                assert options, end
+                ends.append(end)
             if end == "cancel":
                 task.cancel()
                 with pytest.raises(asyncio.CancelledError):
