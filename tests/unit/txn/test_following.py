@@ -192,7 +192,13 @@ def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.Monk
     async def test(_writer: Session, reader: Session, _: Node, node: Node) -> None:
         following = following_of(node)
         assert await run(reader, "SELECT b FROM t WHERE a = 1") == [(0,)]
-        monkeypatch.setattr(following, "_ask", lambda: asyncio.sleep(0))
+        silent = asyncio.Event()
+
+        async def ask_nothing() -> None:
+            silent.set()
+
+        monkeypatch.setattr(following, "_ask", ask_nothing)
+        await silent.wait()  # the answer to a question that was under way would make the data fresh again
         closed = following.closed
         await until(lambda: reader.instance.follower.ready(None) and not closed.waiting)
         closed.asked_us -= reader.instance.config.replication.max_staleness_ms * 1000
