@@ -1,13 +1,17 @@
-"""Three nodes in the test's process, over a network that it can cut."""
+"""Three nodes in the test's process, over a network that it can cut, or over sockets. Their leaders stay."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from unittest.mock import patch
 
+from shardforge.config import Config
 from shardforge.ids import NodeId
 from shardforge.node import Founding, Node
+from shardforge.testing import Cluster, cluster
 from tests.fabric import Fabric
 from tests.inprocess import MEMORY
 
@@ -53,6 +57,8 @@ class Three:
 
 
 def on_three(test: Callable[[Three], Awaitable[None]]) -> None:
+    """The controller hands no shard over: a leader changes only when the test wants that."""
+
     async def body() -> None:
         three = Three()
         await three.start()
@@ -61,4 +67,15 @@ def on_three(test: Callable[[Three], Awaitable[None]]) -> None:
         finally:
             await three.stop()
 
-    asyncio.run(body())
+    with patch("shardforge.cluster.plan.transfers_of", lambda *_, **__: []):
+        asyncio.run(body())
+
+
+@contextmanager
+def settled_cluster(config: Config = MEMORY) -> Iterator[Cluster]:
+    """Three nodes for blocking drivers, once the controller has taken over the only data shard, which then stays."""
+    unsplit = replace(config, sharding=replace(config.sharding, max_shard_load=0))
+    with cluster(3, unsplit) as made:
+        hosts = [node.host for node in made._running.values()]
+        made._do(until(lambda: any(all(replica.led_term for replica in host.replicas) for host in hosts)))
+        yield made

@@ -10,12 +10,13 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
-from shardforge.testing import Cluster, cluster
+from shardforge.testing import Cluster
+from tests.three_nodes import settled_cluster
 
 
 @pytest.fixture(scope="module")
 def three() -> Iterator[Cluster]:
-    with cluster(nodes=3) as made:
+    with settled_cluster() as made:
         with psycopg.connect(made.dsn, autocommit=True) as connection:
             connection.execute("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)")
         yield made

@@ -37,11 +37,13 @@ class Four(Three):
         await asyncio.gather(*(node.start() for node in self.nodes.values()))
 
     async def settled(self) -> tuple[Node, ClusterController]:
-        """The controller's node, once every shard has three voters and nothing changes."""
+        """The controller's node, once every shard has three voters. From then on only the test moves anything."""
         serving = await self.serving()
         await until(lambda: serving.controller is not None and _at_rest(serving.controller))
-        assert serving.controller is not None
-        return serving, serving.controller
+        controller = serving.controller
+        assert controller is not None
+        controller._settings = controller._settings._replace(balancing=False)
+        return serving, controller
 
 
 def _at_rest(controller: ClusterController) -> bool:
@@ -169,12 +171,10 @@ def spread(controller: ClusterController) -> dict[int, int]:
 @given_by(on_four)
 async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None:
     serving, controller = await four.settled()
-    controller.rest(*map(ShardId, SHARDS))  # or it would even them out by itself
     session = session_of(serving)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
     rows = "SELECT g, repeat('x', 100) FROM generate_series(1, 500) g"
     await run(session, f"INSERT INTO t {rows}")
-    await until(lambda: not controller.history.under_way)
     # Which replicas the new cluster has dropped depends on the order of its first elections.
     emptiest, second, _, fullest = counts = spread(controller)
     if counts[emptiest] != 1:

@@ -74,6 +74,7 @@ async def test_a_damaged_replica_is_found(three: Three, *, node: int, damage: st
     session = session_of(serving)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
     await run(session, "INSERT INTO t SELECT g, repeat('x', 20) FROM generate_series(1, 200) g")
+    await until(lambda: not any(one.metrics()["commit_marks"] for one in three.nodes.values()))  # intents are no rows
     replica = replica_of(three, node, 1)
     await verified(three, 1)  # whoever lags has the rows now
     [(key, value), *_] = replica.engine.scan(*mvcc.versions_of(b"\x00", b"\xff"))
@@ -96,21 +97,18 @@ async def test_a_damaged_replica_is_found(three: Three, *, node: int, damage: st
 @given_by(on_three)
 async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(three: Three):
     serving = await three.serving()
-    await until(lambda: serving.controller is not None)
-    controller = serving.controller
+    controller, other = serving.controller, NodeId(serving.id % 3 + 1)
     assert controller is not None
-    await until(lambda: len({sight.leader for sight in controller.shards()} - {None}) == 3)
 
-    def led_elsewhere():
-        return [(one.state.id, one.leader) for one in controller.shards() if one.leader not in (None, serving.id)]
+    def handed_over() -> bool:
+        for node in three.nodes.keys() - {other}:
+            if (replica := replica_of(three, node, 1)).led_term:
+                replica.hand_over(other)
+        return any(one.state.id == 1 and one.leader == other for one in controller.shards())
 
-    for _ in range(10):  # the controller may still be spreading the leaders
-        await until(led_elsewhere)
-        shard, other = led_elsewhere()[0]
-        answers = [await verified(three, shard, asked=asked) for asked in (1, 2, 3)]
-        if controller.sight_of(shard).leader == other:
-            break
-    assert controller.sight_of(shard).leader == other
+    await until(handed_over)
+    answers = [await verified(three, 1, asked=asked) for asked in (1, 2, 3)]
+    assert controller.sight_of(ShardId(1)).leader == other
     for found in answers:
         assert (found["equal"], found["complete"]) == (True, True), found
         assert [replica["node"] for replica in found["replicas"]] == [1, 2, 3]

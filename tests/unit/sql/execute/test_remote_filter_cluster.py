@@ -71,7 +71,7 @@ def far() -> Iterator[str]:
     """The connection string of a node that has to ask for every row."""
     config = replace(
         Config(),
-        sharding=replace(Config().sharding, initial_shard_count=1),
+        sharding=replace(Config().sharding, initial_shard_count=1, max_shard_load=0),
         sql=replace(Config().sql, transaction_stream_size=STREAM_BYTES, auto_analyze=False),
         columns=replace(Config().columns, enabled=False),  # they would be asked for what takes many rows
     )

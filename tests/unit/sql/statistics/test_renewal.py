@@ -15,9 +15,9 @@ from shardforge.sql.catalog.statistics import TableStatistics
 from shardforge.sql.session import background_analysis
 from shardforge.sql.statistics import renewal
 from shardforge.sql.statistics.sampling import Sample, Sampler
-from shardforge.testing import cluster
 from tests.inprocess import MEMORY, run, run_script, running_node, session_of
 from tests.peers import until
+from tests.three_nodes import settled_cluster
 
 RENEWING = replace(MEMORY, sql=Config().sql)
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, kind int)"
@@ -153,7 +153,7 @@ async def test_statistics_outlive_a_restart_and_missed_changes_are_found(tmp_pat
 
 
 def test_every_node_has_the_statistics_and_open_transactions_go_on() -> None:
-    with cluster(3, replace(Config(), columns=replace(Config().columns, enabled=False))) as made:
+    with settled_cluster(replace(Config(), columns=replace(Config().columns, enabled=False))) as made:
         controller = made._running[made.serving]
         other = next(number for number in made.nodes if number != made.serving)
         with psycopg.connect(made.node_dsn(other), autocommit=True, prepare_threshold=0) as client:
@@ -161,7 +161,7 @@ def test_every_node_has_the_statistics_and_open_transactions_go_on() -> None:
             with client.transaction():
                 client.execute("INSERT INTO t VALUES (%s, 0)", (0,))
                 made._do(renewed(controller, rows(1, 500)))
-                made._do(until(lambda: controller.instance.catalog.statistics))  # another node may lead the shard
+                made._do(until(lambda: controller.instance.catalog.statistics))
                 assert made._do(rows_after(controller)) == 500
                 client.execute("INSERT INTO t VALUES (%s, 0)", (-1,))
             assert client.execute("SELECT kind FROM t WHERE id = -1").fetchall() == [(0,)]
