@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import cache
 from typing import Any, NamedTuple
 
@@ -24,6 +24,10 @@ _FLIPPED = {
 }
 _INTEGERS = frozenset(("int2", "int4", "int8"))
 _FLOATS = frozenset(("float4", "float8"))
+_ALIKE = _INTEGERS | {"bool", "bytea", "date", "enum", "oid", "text", "time", "timestamp", "timetz", "uuid", "xid8"}
+"""The kinds of values that are the same when they are equal. 1.0 and 1.00 are not, nor are 0 and -0."""
+_PADDED = frozenset(("bpchar", "numeric"))
+"""The kinds of which that holds once a length or scale is declared."""
 
 
 class Comparison(NamedTuple):
@@ -84,6 +88,31 @@ def is_discreet(condition: Any) -> bool:
         case tree.Relabel(arg=arg) | tree.NullTest(arg=arg) | tree.BooleanTest(arg=arg):
             return is_discreet(arg)
     return False
+
+
+def tells_equals_apart(condition: Expression, columns: Collection[ColumnId]) -> bool:
+    """Whether a condition may hold for a value of one of `columns` and not for an equal one, as `n::text = '1.0'`."""
+    parts: Sequence[Expression]
+    match condition:
+        case tree.Call(proc=proc, args=args) if _compares(proc):
+            parts = args
+        case (
+            tree.ScalarArrayOp(proc=proc, left=left, array=right) | tree.DistinctTest(proc=proc, left=left, right=right)
+        ) if _compares(proc):
+            parts = left, right
+        case tree.BoolOp(args=args):
+            parts = args
+        case tree.NullTest(arg=arg) | tree.BooleanTest(arg=arg):
+            parts = (arg,)
+        case _:
+            used = (node for node in walk.nodes(condition) if isinstance(node, tree.ColumnRef))
+            return any(column.column in columns and not _equals_are_alike(column) for column in used)
+    return any(tells_equals_apart(part, columns) for part in parts if not isinstance(part, tree.ColumnRef))
+
+
+def _equals_are_alike(column: tree.ColumnRef) -> bool:
+    kind = kind_of(element_of(column.type) or column.type)
+    return kind in _ALIKE or (kind in _PADDED and column.typmod >= 0)
 
 
 def _compares(proc: int) -> bool:

@@ -94,7 +94,7 @@ def change_of(node: Any, locale_of: Locale, new_column: Callable[[], ColumnId]) 
                 return lambda call: replace(call, args=_each(call.args, locales))
         case tree.Distinct():
             return _distinct(node, locale_of)
-        case tree.SetOperation(all=False):
+        case tree.SetOperation(op=op) if op != "union" or not node.all:
             return _united(node, locale_of)
         case tree.Cte(recursive=(_, _, False), columns=columns, types=types):
             if locale_of(map(tree.ColumnRef, columns, types)) is not None:

@@ -1,18 +1,19 @@
 """Conditions go as far down as they can: into joins, below projections and groupings, to the tables.
 
 A condition that is volatile stays where it is. An outer join whose NULL-extended rows a condition above rejects is
-an inner join. Right joins are turned into left joins.
+an inner join. Right joins are turned into left joins. A condition that tells equal values apart stays above whatever
+takes them as one: below it, it would take rows out of a group.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import is_discreet
+from shardforge.sql.plan.comparisons import is_discreet, tells_equals_apart
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import (
     Apply,
@@ -35,6 +36,10 @@ def push_down_conditions(relation: Relation) -> Relation:
 
 def _push(relation: Relation, conditions: Conditions) -> Relation:
     yield_point()
+    if conditions and (compared := _compared(relation)):
+        staying = [part for part in conditions if tells_equals_apart(part, compared)]
+        if staying:
+            return with_conditions(_push(relation, [part for part in conditions if part not in staying]), staying)
     match relation:
         case tree.Filter(input=inner, condition=condition):
             parts = _parts(condition)
@@ -76,6 +81,16 @@ def _push(relation: Relation, conditions: Conditions) -> Relation:
         case tree.Limit(input=inner) | tree.ProjectSet(input=inner) | tree.Distinct(input=inner):
             return with_conditions(replace(relation, input=_push(inner, [])), conditions)
     return with_conditions(relation, conditions)
+
+
+def _compared(relation: Relation) -> Collection[ColumnId]:
+    """The columns by whose equality a node puts rows together."""
+    match relation:
+        case tree.SetOperation(op="union", all=True):
+            return ()
+        case tree.SetOperation() | tree.Distinct() | tree.Aggregate() | tree.Window():
+            return set(columns_of(relation))
+    return ()
 
 
 def _parts(condition: Expression | None) -> Conditions:
