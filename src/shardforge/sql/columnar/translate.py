@@ -281,7 +281,8 @@ class _Translator:
         calls = [(column, aggregate(self.scalars, call)) for column, call in groups.calls]
         for column, places in groups.grouping:
             calls.append((column, Value(f"GROUPING({', '.join(keys[place][1].sql for place in places)})::INTEGER")))
-        selected = self._named([*keys, *calls])
+        # Without a key or an aggregate, DuckDB would not know that the rows make one group.
+        selected = self._named([*keys, *calls]) if keys or calls else "count(*) nothing"
         return f"SELECT {selected} FROM ({source}){f' GROUP BY {grouped}' if grouped else ''}"
 
     # ---- windows ---------------------------------------------------------------------------------
