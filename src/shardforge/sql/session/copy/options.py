@@ -170,7 +170,13 @@ def with_columns(
     given = _given(node)
 
     def columns(option: str) -> frozenset[int]:
-        chosen = column_list(given.get(option, {}).get("List", {}).get("items", []))
+        if option not in given:
+            return frozenset()
+        if "A_Star" in given[option]:
+            return frozenset(range(len(names)))
+        if "List" not in given[option]:
+            raise QueryError(f'argument to option "{option}" must be a list of column names', "22023")
+        chosen = column_list(given[option]["List"]["items"])
         for column in chosen:
             if column not in known:
                 owner = f' of relation "{relation}"' if relation else ""

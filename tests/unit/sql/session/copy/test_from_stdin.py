@@ -14,14 +14,13 @@ from shardforge.sql.execute.context import PORTION_ROWS
 from tests.inprocess import run, running_node, session_of
 
 
-def copied(*pieces: str) -> list[Any]:
+def copied(*pieces: str, command: str = "COPY t FROM STDIN") -> list[Any]:
     """The rows of a table after a COPY of these pieces."""
 
     async def main() -> list[Any]:
         async with running_node() as node:
             session = session_of(node)
             await run(session, "CREATE TABLE t (id int PRIMARY KEY, name text, amount numeric)")
-            command = "COPY t FROM STDIN"
             session.begin_statement(command)
             prepared = session.prepare(command)
             assert prepared is not None
@@ -44,6 +43,15 @@ def test_rows_with_and_without_nulls_in_pieces_of_any_size() -> None:
         (4, "\\N", "7"),
         (5, "", "1000"),
     ]
+
+
+def test_a_star_stands_for_all_columns_that_are_copied() -> None:
+    lines = '"",1\n,2\n'
+    command = "COPY t (name, id) FROM STDIN (FORMAT csv, {})"
+    assert copied(lines, command=command.format("FORCE_NULL *")) == [(1, None, None), (2, None, None)]
+    assert copied(lines, command=command.format("FORCE_NOT_NULL *")) == [(1, "", None), (2, "", None)]
+    with pytest.raises(QueryError, match="must be a list of column names"):
+        copied(lines, command=command.format("FORCE_NULL name"))
 
 
 @pytest.mark.parametrize(
