@@ -11,6 +11,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Extension, Routin
 from shardforge.sql.catalog.grants import AccessList
 from shardforge.sql.catalog.named_objects import ExtendedStatistics, SearchConfiguration
 from shardforge.sql.catalog.object_names import dictionaries_of, objects_named
+from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routine_parts import Uses
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
@@ -21,6 +22,7 @@ from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.virtual.base import Record, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.relations import (
+    ACCESS_METHOD,
     ATTRDEF,
     AUTHID,
     CAST,
@@ -216,6 +218,9 @@ def _members(extension: Extension) -> Iterator[Record]:
     if pgdata.extension_of(UNACCENT) == extension.name:
         yield _depends(SEARCH_DICTIONARY, UNACCENT, EXTENSION, extension.id, "e")
         yield _depends(SEARCH_TEMPLATE, TEMPLATES["unaccent"], EXTENSION, extension.id, "e")
+    for method, source in OF_EXTENSIONS.items():
+        if source == extension.name:
+            yield _depends(ACCESS_METHOD, ACCESS_METHODS[method], EXTENSION, extension.id, "e")
     for opclass in pgdata.opclasses():
         if opclass.extension == extension.name:
             yield _depends(OPCLASS, opclass.oid, EXTENSION, extension.id, "e")

@@ -11,8 +11,9 @@ from typing import Final, Protocol
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Sequence, Table, View
+from shardforge.sql.catalog.descriptors import CompositeType, Sequence, Table, View
 from shardforge.sql.catalog.object_names import WORDS, object_by_id, object_name
+from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.stored.rules import ruled
@@ -23,7 +24,8 @@ from shardforge.sql.virtual.functions import LANGUAGES
 from shardforge.sql.virtual.indexes import METHODS, families
 from shardforge.sql.virtual.relations import default_oid, rewrite_oid
 
-_METHOD_NAMES: Final = {oid: name for oid, name, _, _ in METHODS}
+_METHOD_NAMES: Final = {oid: name for name, oid in ACCESS_METHODS.items()} | {oid: name for oid, name, _, _ in METHODS}
+_NEW_OBJECTS: Final = {"r": "relations", "S": "sequences", "f": "functions", "T": "types", "n": "schemas"}
 
 
 class ObjectNames(Protocol):
@@ -40,7 +42,7 @@ class ObjectNames(Protocol):
 def _relation(catalog: ObjectNames, oid: int) -> str | None:
     found = catalog.snapshot.relation_by_id(oid)
     if found is None:
-        return None
+        return None if _composite(catalog, oid) is None else f"composite type {catalog.format_type(oid, None)}"
     if isinstance(found, IndexRelation):
         kind = "index"
     elif isinstance(found, Table):
@@ -52,9 +54,14 @@ def _relation(catalog: ObjectNames, oid: int) -> str | None:
     return f"{kind} {catalog.regclass_out(oid)}"
 
 
+def _composite(catalog: ObjectNames, oid: int) -> CompositeType | None:
+    found = catalog.snapshot.type_by_id(oid)
+    return found if isinstance(found, CompositeType) else None
+
+
 def _column(catalog: ObjectNames, oid: int, number: int) -> str | None:
-    found = catalog.snapshot.relation_by_id(oid)
-    if isinstance(found, (Table, View)):
+    found = catalog.snapshot.relation_by_id(oid) or _composite(catalog, oid)
+    if isinstance(found, (Table, View, CompositeType)):
         for column in found.columns:
             if column.id == number and not column.dropped:
                 return f"column {quote_identifier(column.name)} of {_relation(catalog, oid)}"
@@ -121,8 +128,9 @@ def _operator(catalog: ObjectNames, oid: int) -> str | None:
 
 
 def _cast(catalog: ObjectNames, oid: int) -> str | None:
-    for (source, target), row in pgdata.casts().items():
-        if row.oid == oid:
+    own = (((cast.source, cast.target), cast.oid) for _, cast in catalog.snapshot.routines.casts.values())
+    for (source, target), known in (*own, *((types, row.oid) for types, row in pgdata.casts().items())):
+        if known == oid:
             return f"cast from {catalog.format_type(source, None)} to {catalog.format_type(target, None)}"
     return None
 
@@ -143,6 +151,18 @@ def _family(catalog: ObjectNames, oid: int) -> str | None:
 
 def _named(word: str, name: str | None) -> str | None:
     return None if name is None else f"{word} {quote_identifier(name)}"
+
+
+def _method(catalog: ObjectNames, oid: int) -> str | None:
+    return _named("access method", _METHOD_NAMES.get(oid))
+
+
+def _default_privileges(catalog: ObjectNames, oid: int) -> str | None:
+    for number, entry in enumerate(catalog.snapshot.database.default_acls, start=1):
+        if number == oid:
+            shown = f"default privileges on new {_NEW_OBJECTS[entry.kind]} belonging to {_role(catalog, entry.role)}"
+            return f"{shown} in {_schema(catalog, entry.schema)}" if entry.schema else shown
+    return None
 
 
 def _schema(catalog: ObjectNames, oid: int) -> str | None:
@@ -185,6 +205,7 @@ def _search_template(catalog: ObjectNames, oid: int) -> str | None:
 
 
 _KINDS: Final[dict[str, Callable[[ObjectNames, int], str | None]]] = {
+    "pg_am": _method,
     "pg_attrdef": _default,
     "pg_authid": _role,
     "pg_cast": _cast,
@@ -192,6 +213,7 @@ _KINDS: Final[dict[str, Callable[[ObjectNames, int], str | None]]] = {
     "pg_collation": _object,
     "pg_constraint": _constraint,
     "pg_database": _database,
+    "pg_default_acl": _default_privileges,
     "pg_extension": _extension,
     "pg_language": _language,
     "pg_namespace": _schema,
@@ -200,8 +222,10 @@ _KINDS: Final[dict[str, Callable[[ObjectNames, int], str | None]]] = {
     "pg_opfamily": _family,
     "pg_policy": _policy,
     "pg_proc": _function,
+    "pg_publication": _object,
     "pg_rewrite": _rule,
     "pg_statistic_ext": _object,
+    "pg_subscription": _object,
     "pg_trigger": _trigger,
     "pg_ts_config": _object,
     "pg_ts_dict": _object,
