@@ -3,19 +3,43 @@
 from __future__ import annotations
 
 import datetime
+import re
 import warnings
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
-import openpyxl
+from openpyxl.cell.text import Text
+from openpyxl.reader.excel import ExcelReader
+from openpyxl.xml.constants import SHARED_STRINGS, SHEET_MAIN_NS
+from openpyxl.xml.functions import iterparse
 
 from shardforge.importer.choices import Choices, FileError, shown
 from shardforge.importer.forms import Exact
 from shardforge.importer.sheets import Row, Sheet
+
+_ESCAPE: Final = re.compile(
+    r"_x([Dd][89ABab][0-9A-Fa-f]{2})__x([Dd][C-Fc-f][0-9A-Fa-f]{2})_|_x(?![Dd][89A-Fa-f]|0000)([0-9A-Fa-f]{4})_"
+)
+"""A character in UTF-16, as a workbook stores those that XML lacks. No text can hold NUL or half of a pair."""
+
+
+class _Reader(ExcelReader):  # type: ignore[misc]
+    """Leaves the escapes in shared texts. openpyxl drops that of `_`, and what follows it then looks like another."""
+
+    def read_strings(self) -> None:
+        """Read the texts that cells name by a number."""
+        part = self.package.find(SHARED_STRINGS)
+        if part is None:
+            return
+        with self.archive.open(part.PartName[1:]) as source:
+            for _, element in iterparse(source):
+                if element.tag == f"{{{SHEET_MAIN_NS}}}si":
+                    self.shared_strings.append(Text.from_tree(element).content)
+                    element.clear()
 
 
 def workbook_sheet(file: Path, choices: Choices) -> Sheet:
@@ -38,8 +62,9 @@ def _opened(file: Path, *, results: bool) -> Iterator[Any]:
     try:
         with file.open("rb") as source:
             with warnings.catch_warnings(action="ignore", category=UserWarning):  # of styles and drawings
-                book = openpyxl.load_workbook(source, read_only=True, data_only=results)
-            with closing(book):
+                reader = _Reader(source, read_only=True, data_only=results)
+                reader.read()
+            with closing(reader.wb) as book:
                 yield book
     except FileError:
         raise
@@ -77,8 +102,10 @@ def _rows(file: Path, name: str) -> Iterator[Row]:
 def _text(cell: Any) -> str | None:
     value = cell.value
     match value:
-        case None | str():
-            return value or None
+        case None | "":
+            return None
+        case str():
+            return _ESCAPE.sub(lambda found: bytes.fromhex("".join(found.groups(""))).decode("utf-16-be"), value)
         case bool():
             return Exact(str(value).lower())
         case int() if value >= 0 and cell.number_format.startswith("00") and not cell.number_format.strip("0"):

@@ -11,6 +11,7 @@ import pandas as pd
 import polars as pl
 import pyarrow as pa
 import pytest
+from openpyxl.xml.constants import SHARED_STRINGS, SHEET_MAIN_NS
 from pyarrow import feather, parquet
 
 from shardforge.importer.choices import Choices, FileError
@@ -284,6 +285,30 @@ def test_workbooks_lose_no_sheet_and_no_formula(tmp_path):
         for name in old.namelist():
             new.writestr(name, re.sub(rb"</f><v ?/>|</f><v></v>", b"</f><v>2</v>", old.read(name)))
     assert rows(tmp_path / "computed.xlsx", sheet="two") == [["1"], ["2"]]
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_the_escapes_of_workbooks_are_decoded(tmp_path, shared):
+    texts = {
+        "a_x000D_\nb_x000b_": "a\r\nb\v",
+        "_x005F_x000D_": "_x000D_",
+        "_xD83D__xDE00_": "😀",
+        "_xD83D_ _x0000_ _x12_ x005F_": "_xD83D_ _x0000_ _x12_ x005F_",
+    }
+    cells = [f"<t>{text}</t>" for text in ("note", *texts)]
+    lines = "".join(
+        f'<row><c t="s"><v>{n}</v></c></row>' if shared else f'<row><c t="inlineStr"><is>{cell}</is></c></row>'
+        for n, cell in enumerate(cells)
+    )
+    listed = f'<Override PartName="/texts.xml" ContentType="{SHARED_STRINGS}"/>'
+    with zipfile.ZipFile(workbook(tmp_path / "empty.xlsx")) as old, zipfile.ZipFile(tmp_path / "book.xlsx", "w") as new:
+        parts = {name: old.read(name).decode() for name in old.namelist()}
+        parts["[Content_Types].xml"] = parts["[Content_Types].xml"].replace("<Override", f"{listed}<Override", 1)
+        parts["texts.xml"] = f'<sst xmlns="{SHEET_MAIN_NS}">{"".join(f"<si>{cell}</si>" for cell in cells)}</sst>'
+        sheet = f'<worksheet xmlns="{SHEET_MAIN_NS}"><sheetData>{lines}</sheetData></worksheet>'
+        for name, content in (parts | {"xl/worksheets/sheet1.xml": sheet}).items():
+            new.writestr(name, content)
+    assert rows(tmp_path / "book.xlsx") == [[text] for text in texts.values()]
 
 
 def test_a_frame_of_pandas_is_the_same_in_every_format(tmp_path):
