@@ -30,6 +30,7 @@ from shardforge.server.pgwire.streaming import stream
 from shardforge.server.sessions import shutdown_error
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
+from shardforge.sql.session.commands.prepared_sql import fetches_binary
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.replication import commands as replication
@@ -461,9 +462,10 @@ class Conversation:
             if outcome.copy_in is not None or outcome.copy_out is not None:
                 await self._copy(outcome)
             else:
+                formats = (1,) if fetches_binary(session, prepared) else ()
                 if outcome.columns is not None:
-                    output.row_description(outcome.columns, ())
-                await output.send_outcome(outcome, outcome.columns, ())
+                    output.row_description(outcome.columns, formats)
+                await output.send_outcome(outcome, outcome.columns, formats)
             self._log.done(session, prepared, perf_counter() - begun, self.output.tag)
             if self.running:  # else nothing has waited yet, and `_guarded` is still to come
                 self._timer.stop()

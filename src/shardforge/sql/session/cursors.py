@@ -70,12 +70,16 @@ class Cursor:
     1; 0 is before the first, one more than there are after the last.
     """
 
-    def __init__(self, name: str, source: RowSource, *, scroll: bool, hold: bool, statement: str) -> None:
+    def __init__(
+        self, name: str, source: RowSource, *, scroll: bool, hold: bool, statement: str, binary: bool = False
+    ) -> None:
         self.name = name
         self.places = Places(source.columns)
         self.columns = self.places.columns
         self.statement = statement
         self.hold = hold
+        self.binary = binary
+        """Whether FETCH in a simple query gives binary values. In the extended protocol, Bind decides."""
         self.survives = False
         """Whether it has all its rows and outlives every transaction, also one that is rolled back."""
         self.scroll = scroll

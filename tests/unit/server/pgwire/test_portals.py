@@ -162,3 +162,12 @@ def test_a_failed_block_takes_only_its_end() -> None:
         (execute("p") + SYNC, [ABORTED, "Z E"]),
         (parse("ROLLBACK") + bind() + describe("P") + execute() + SYNC, ["1", "2", "n", "C ROLLBACK", "Z I"]),
     )
+
+
+def test_a_binary_cursor_gives_binary_values_unless_bind_says_otherwise() -> None:
+    answered(
+        (query("DECLARE c BINARY CURSOR FOR SELECT generate_series(65, 66)::int2"), ["C DECLARE CURSOR", "Z T"]),
+        (query("FETCH c"), ["T", "D \0A", "C FETCH 1", "Z T"]),
+        (parse("FETCH c") + bind() + execute() + SYNC, ["1", "2", "D 66", "C FETCH 1", "Z T"]),
+        (query("SELECT is_binary FROM pg_cursors WHERE name = 'c'"), ["T", "D t", "C SELECT 1", "Z T"]),
+    )

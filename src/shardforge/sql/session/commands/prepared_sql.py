@@ -96,7 +96,7 @@ def deallocate_all(session: SessionState) -> None:
 
 # ---------------------------------------------------------------- cursors
 
-CURSOR_SCROLL, CURSOR_NO_SCROLL, CURSOR_HOLD = 0x2, 0x4, 0x20
+CURSOR_BINARY, CURSOR_NO_SCROLL, CURSOR_HOLD = 0x1, 0x4, 0x20
 
 
 async def declare(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
@@ -115,9 +115,8 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     source = RowSource(inner.columns or (), outcome.batches or once(outcome.rows or []))
     if inner.executable is None or not inner.executable.has_effects:
         await source.begin()  # the columnar copy answers as of the moment at which it is first asked
-    session.cursors[name] = Cursor(
-        name, source, scroll=not options & CURSOR_NO_SCROLL, hold=hold, statement=prepared.text
-    )
+    scroll, binary = not options & CURSOR_NO_SCROLL, bool(options & CURSOR_BINARY)
+    session.cursors[name] = Cursor(name, source, scroll=scroll, hold=hold, statement=prepared.text, binary=binary)
     return Outcome("DECLARE CURSOR")
 
 
@@ -147,6 +146,11 @@ async def fetch(session: SessionState, node: Node, prepared: Prepared, params: S
     if node.get("ismove"):
         return Outcome(f"MOVE {len(rows)}")
     return Outcome(f"FETCH {len(rows)}", cursor.columns, rows=rows)
+
+
+def fetches_binary(session: SessionState, prepared: Prepared) -> bool:
+    """Whether a statement that has run is a FETCH from a BINARY cursor."""
+    return prepared.kind == "fetchstmt" and _cursor(session, prepared.node["FetchStmt"]["portalname"]).binary
 
 
 async def close(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:

@@ -257,7 +257,7 @@ class Introspection:
                 cursor.name,
                 cursor.statement,
                 cursor.hold,
-                False,
+                cursor.binary,
                 cursor.scroll,
                 self.statement_us,
             )
