@@ -55,14 +55,7 @@ def bind_in(scope: Scope, node: Node, clause: str) -> Expression:
         scope.clause = before
 
 
-_SHOWN = {
-    "JsonFuncExpr": "SQL/JSON",
-    "JsonObjectConstructor": "SQL/JSON",
-    "JsonArrayConstructor": "SQL/JSON",
-    "JsonIsPredicate": "SQL/JSON",
-    "CurrentOfExpr": "WHERE CURRENT OF",
-    "MergeSupportFunc": "MERGE",
-}
+_SHOWN = {"CurrentOfExpr": "WHERE CURRENT OF"}
 
 
 def location_of(node: Node) -> int | None:

@@ -13,6 +13,7 @@ from shardforge.sql.bind.expressions.calls import (
     bind_arguments,
     complete_arguments,
     find_function,
+    refuse_aggregate_clauses,
     signature,
 )
 from shardforge.sql.bind.expressions.collation import ordered
@@ -45,5 +46,6 @@ def bind_procedure(node: Node, env: BindEnvironment) -> ProcedureCall:
             location,
             hint="To call a function, use SELECT.",
         )
+    refuse_aggregate_clauses(scope, node)
     args, _ = complete_arguments(scope, found, arguments, location)
     return ProcedureCall(found.row.oid, ordered(args, scope.shared), found.order)

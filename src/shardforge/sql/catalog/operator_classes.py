@@ -80,6 +80,15 @@ def class_of(method: str, part: IndexColumn) -> OpclassRow | None:
     return default_class(method, part.type_oid)
 
 
+def compares_as(name: str, method: str, part: IndexColumn) -> bool:
+    """Whether an index column has the class of that name, or one with the same operators."""
+    own = class_of(method, part)
+    alike = (
+        row for row in _classes(method) if own and (row.opcfamily, row.opcintype) == (own.opcfamily, own.opcintype)
+    )
+    return any(row.opcname == name for row in alike)
+
+
 def term_classes(index: Index) -> list[tuple[str, int]]:
     """(name of the class, type) of each column of an inverted index."""
     found = []

@@ -15,7 +15,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.database_copies import copy_database
 from shardforge.sql.ddl.names import checked_name, database_named
 from shardforge.sql.ddl.replication.following import check_no_slots
-from shardforge.sql.ddl.sequence_options import options_by_name
+from shardforge.sql.parse.options import options_by_name
 
 _FIXED: Final = {
     "encoding": ("utf8", "utf-8", "unicode", "default"),
@@ -129,6 +129,8 @@ async def drop_database(ddl: Ddl, node: Node) -> str:
         raise QueryError("cannot drop a template database", "42809")
     if database.id == POSTGRES_DATABASE:
         raise unsupported('dropping database "postgres"')
+    if options_by_name(node.get("options", []), ("force",)) and await ddl.ctx.sessions_left(name):
+        raise unsupported("FORCE for a database that is in use", hint="End its sessions with pg_terminate_backend.")
     check_no_slots(ddl.store.current(name).objects)
     users = await ddl.ctx.sessions_left(name)
     if users:

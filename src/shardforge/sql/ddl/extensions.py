@@ -21,6 +21,7 @@ from shardforge.sql.ddl.usertypes.domains import create_domain
 from shardforge.sql.ddl.views.query import DependentViews
 from shardforge.sql.ddl.views.statements import create_view
 from shardforge.sql.parse import parse
+from shardforge.sql.parse.options import options_by_name
 
 BUILT_IN: Final = "plpgsql"
 _DOMAINS: Final = {
@@ -44,7 +45,7 @@ _VIEWS: Final = {
 
 
 def _options(node: Node) -> dict[str, Node]:
-    return {item["DefElem"]["defname"]: item["DefElem"].get("arg", {}) for item in node.get("options", [])}
+    return options_by_name(node.get("options", []), ("schema", "new_version", "cascade"))
 
 
 def _check_version(name: str, options: dict[str, Node]) -> None:

@@ -27,24 +27,13 @@ from shardforge.sql.ddl.privileges.statement_rights import maintainable
 from shardforge.sql.ddl.tables.alter_options import check_clusterable, cluster_on
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import column_named
+from shardforge.sql.parse.options import options_by_name
+from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.statistics.analysis import Analysis
 from shardforge.sql.statistics.sampling import Sampler
 
 _WORKERS_MAX: Final = 1024
-_OPTIONS = frozenset(
-    {
-        "analyze",
-        "verbose",
-        "full",
-        "freeze",
-        "skip_locked",
-        "disable_page_skipping",
-        "index_cleanup",
-        "process_toast",
-        "truncate",
-        "parallel",
-    }
-)
+_OPTIONS: Final = {"analyze", "skip_locked"} | ignored_options("VACUUM, ANALYZE")
 
 
 async def vacuum(ddl: Ddl, node: Node) -> str:
@@ -154,6 +143,7 @@ async def checkpoint(ddl: Ddl, node: Node) -> str:
 
 async def cluster(ddl: Ddl, node: Node) -> str:
     """CLUSTER. Rows are always in the order of their primary key: only the index is noted. Raises: 42704, 42P01."""
+    options_by_name(node.get("params", []), ignored_options("CLUSTER, REINDEX"))
     if "relation" in node:
         table = find_table(ddl, node["relation"])
         assert table is not None, "a missing table is an error here"

@@ -30,18 +30,16 @@ from shardforge.sql.ddl.sequence_options import (
     apply_options,
     check_restart,
     integer_of,
-    options_by_name,
 )
 from shardforge.sql.ddl.tables.create_table import free_or_skip
 from shardforge.sql.ddl.tables.table_builder import column_named
+from shardforge.sql.parse.options import options_by_name
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
-
-_NOT_OURS = frozenset({"owned_by", "restart", "sequence_name"})
 
 
 def definition_options(options: list[Node]) -> list[Node]:
     """The options that belong to the definition itself."""
-    return [option for option in options if option["DefElem"]["defname"] not in _NOT_OURS]
+    return [option for option in options if option["DefElem"]["defname"] != "owned_by"]
 
 
 async def create_sequence(ddl: Ddl, node: Node) -> str:

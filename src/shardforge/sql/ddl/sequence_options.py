@@ -9,10 +9,11 @@ from typing import Any, Final
 
 import msgspec
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.types import type_name
+from shardforge.sql.parse.options import options_by_name
 
 LIMITS: Final = {21: 2**15, 23: 2**31, 20: 2**63}
 _TYPE_NAMES: Final = {21: "smallint", 23: "integer", 20: "bigint"}
@@ -34,23 +35,11 @@ def integer_of(node: Node) -> int:
     raise QueryError("a sequence option takes an integer", "42601")
 
 
-def options_by_name(options: list[Node], *, allowed: frozenset[str] | None = None) -> dict[str, Any]:
-    """DefElems as name -> argument node (None: given without one). Raises: 42601 for one given twice."""
-    found: dict[str, Any] = {}
-    for option in options:
-        element = option["DefElem"]
-        name = element["defname"]
-        if name in found:
-            raise QueryError("conflicting or redundant options", "42601")
-        if allowed is not None and name not in allowed:
-            raise QueryError(f'option "{name}" not recognized', "42601")
-        found[name] = element.get("arg")
-    return found
-
-
 def apply_options(ddl: Ddl, base: Sequence, options: list[Node], *, created: bool, identity: bool = False) -> Sequence:
     """`base` with the options applied (OWNED BY and RESTART are the caller's). Raises: 22023, 42601."""
-    given = options_by_name(options)
+    given = options_by_name(options, ("as", "increment", "maxvalue", "minvalue", "start", "restart", "cache", "cycle"))
+    if created and given.get("restart") is not None:
+        raise unsupported("RESTART WITH for a new sequence", hint="Use START WITH.")
     if identity and "as" in given:
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     type_oid = base.type_oid

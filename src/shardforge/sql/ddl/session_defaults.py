@@ -30,24 +30,24 @@ async def alter_role_settings(ddl: Ddl, node: Node) -> str:
     if "role" not in node:
         if not node.get("database"):
             raise unsupported("ALTER ROLE ALL SET for all databases")
-        return await _set_in_database(ddl, node, 0, "ALTER ROLE")
+        return await _set_in_database(ddl, node["database"], node["setstmt"], 0, "ALTER ROLE")
     role = changeable(ddl, ddl.role(node["role"]))
     if access is not None and not access.role.create_role and role.id != access.role.id:
         raise QueryError("permission denied", "42501")
     if node.get("database"):
-        return await _set_in_database(ddl, node, role.id, "ALTER ROLE")
+        return await _set_in_database(ddl, node["database"], node["setstmt"], role.id, "ALTER ROLE")
     await ddl.put(replace(role, settings=_changed(ddl, role.settings, node["setstmt"])))
     return "ALTER ROLE"
 
 
 async def alter_database_settings(ddl: Ddl, node: Node) -> str:
     """ALTER DATABASE ... SET."""
-    return await _set_in_database(ddl, {**node, "database": node["dbname"]}, 0, "ALTER DATABASE")
+    return await _set_in_database(ddl, node["dbname"], node["setstmt"], 0, "ALTER DATABASE")
 
 
-async def _set_in_database(ddl: Ddl, node: Node, role: int, tag: str) -> str:
-    database = database_named(ddl, node["database"])
-    settings = {**database.settings, role: _changed(ddl, database.settings.get(role, {}), node["setstmt"])}
+async def _set_in_database(ddl: Ddl, name: str, setting: Node, role: int, tag: str) -> str:
+    database = database_named(ddl, name)
+    settings = {**database.settings, role: _changed(ddl, database.settings.get(role, {}), setting)}
     await ddl.put(replace(database, settings={role: some for role, some in settings.items() if some}))
     return tag
 

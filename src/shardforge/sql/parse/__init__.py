@@ -2,11 +2,12 @@
 
 `parse` splits a script into statements, each with libpg_query's JSON tree as plain dictionaries. Nothing is
 resolved here: names, types and functions are the binder's work. Locations in a tree are byte offsets into the
-statement's own text.
+statement's own text. `checked` refuses a statement with a clause that nothing would read.
 """
 
 from __future__ import annotations
 
+from shardforge.sql.parse.clauses import checked
 from shardforge.sql.parse.constants import Literal, Value, kinds, lift, literals
 from shardforge.sql.parse.deparse import deparse_expression, deparse_statement
 from shardforge.sql.parse.statements import (
@@ -26,6 +27,7 @@ __all__ = [
     "Statement",
     "Value",
     "char_position",
+    "checked",
     "deparse_expression",
     "deparse_statement",
     "kinds",

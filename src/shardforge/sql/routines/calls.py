@@ -28,7 +28,7 @@ from shardforge.sql.catalog.trigger_functions import function_for
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.routines import Use
-from shardforge.sql.parse import parse
+from shardforge.sql.parse import checked, parse
 from shardforge.sql.routines.aggregates import fold
 from shardforge.sql.routines.assignment import field_rules, in_domain, put
 from shardforge.sql.routines.compilation import Types, compiled, read
@@ -346,7 +346,7 @@ class Routines:
 
     async def call_within(self, frame: Frame, fragment: Fragment) -> None:
         """CALL in a body: OUT parameters go into the variables that are given for them."""
-        node = parse(fragment.text)[0].node["CallStmt"]["funccall"]
+        node = checked(parse(fragment.text)[0]).node["CallStmt"]["funccall"]
         procedure = self.procedure(node, frame.types, fragment.text, meaning_of(frame, fragment))
         row = await self.call_procedure(procedure, tuple(frame.values), atomic=frame.atomic or frame.parts > 0)
         results = iter(row)

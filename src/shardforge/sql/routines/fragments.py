@@ -23,7 +23,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.reshaping import run_undescribed
-from shardforge.sql.parse import Statement, parse
+from shardforge.sql.parse import Statement, checked, parse
 from shardforge.sql.routines.conversion import Given, cast
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Dynamic, Fragment
@@ -85,7 +85,7 @@ def meaning_of(frame: Frame, fragment: Fragment) -> Meaning:
 
 
 def _prepare_value(frame: Frame, fragment: Fragment, target: tuple[int, int]) -> Value | Query:
-    statement = parse(f"SELECT {fragment.text}")[0]
+    statement = checked(parse(f"SELECT {fragment.text}")[0])
     select = statement.node["SelectStmt"]
     if select.keys() <= _PLAIN_SELECT and len(select["targetList"]) == 1:
         meaning, host = meaning_of(frame, fragment), frame.host
@@ -175,7 +175,7 @@ def _single(text: str) -> Statement:
     statements = parse(text)
     if len(statements) != 1:
         raise QueryError("cannot run several statements as one", "42601")
-    return statements[0]
+    return checked(statements[0])
 
 
 async def _run(frame: Frame, fragment: Fragment, plan: Query, most: int) -> Rows:
@@ -253,6 +253,6 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
     for statement in statements:
         if next(iter(statement.node)) == "TransactionStmt":
             raise QueryError("EXECUTE of transaction commands is not implemented", "0A000")
-        prepared = frame.host.prepare_parsed(replace(statement, offset=0), types, variables=variables)
+        prepared = frame.host.prepare_parsed(replace(checked(statement), offset=0), types, variables=variables)
         found = await collect(frame, prepared, values, most)
     return found

@@ -16,7 +16,7 @@ from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.tree import Expression, OutputColumn, Query
 from shardforge.sql.catalog.descriptors import Routine, Table, View
 from shardforge.sql.catalog.routines import inputs, outputs
-from shardforge.sql.parse import Node, parse
+from shardforge.sql.parse import Node, checked, parse
 from shardforge.sql.routines.compilation import compiled
 from shardforge.sql.routines.extra_checks import Notice, extra_check
 from shardforge.sql.routines.frame import Compiled
@@ -148,11 +148,15 @@ def only_expression(body: Compiled, environment: BindEnvironment) -> Expression 
     routine = body.routine
     if routine is None or routine.returns_set or routine.security_definer or routine.settings:
         return None
-    query = parse(body.statements[0].text)[0].node.get("SelectStmt", {}) if len(body.statements) == 1 else {}
+    if len(body.statements) != 1:
+        return None
+    statement = parse(body.statements[0].text)[0]
+    query = statement.node.get("SelectStmt", {})
     if len(query.get("targetList", ())) != 1 or query.keys() - {"targetList", "limitOption", "op"}:
         return None
     _declare(body, body.statements[0], environment)
     try:
+        checked(statement)
         return bind_value(query["targetList"][0]["ResTarget"]["val"], environment)
     except QueryError:  # the call of the function tells what is wrong
         return None
@@ -181,11 +185,11 @@ def _answer(node: Node, environment: BindEnvironment) -> Node | None:
 def _check_sql(body: Compiled, environment: BindEnvironment) -> None:
     last: tuple[OutputColumn, ...] | None = None
     for fragment in body.statements:
-        node = parse(fragment.text)[0].node
-        last = None
+        statement = parse(fragment.text)[0]
+        node, last = statement.node, None
         if next(iter(node)) not in _QUERIES or "intoClause" in node.get("SelectStmt", {}):
             continue
-        answer = _answer(node, environment)
+        answer = _answer(checked(statement).node, environment)
         if answer is None:
             continue
         _declare(body, fragment, environment)

@@ -238,6 +238,8 @@ async def test_an_ended_feed_keeps_nothing(node: Node, session: Session) -> None
         ("COPY t TO STDOUT (CHANGEFEED, CURSOR '1')", "0A000"),
         ("COPY t TO STDOUT (CHANGEFEED, CURSOR 'x')", "22023"),
         ("COPY t TO STDOUT (CHANGEFEED, CURSOR '1', INITIAL_SCAN)", "22023"),
+        ("COPY t TO STDOUT (CHANGEFEED, CURSOR '1', INITIAL_SCAN false)", "0A000"),
+        ("COPY t TO STDOUT (CHANGEFEED false, CURSOR '1')", "42601"),
         ("COPY t TO STDOUT (CHANGEFEED, RESOLVED 0)", "22023"),
         ("COPY nothing TO STDOUT (CHANGEFEED)", "42P01"),
         ("COPY t TO STDOUT (CURSOR '1')", "42601"),

@@ -10,15 +10,13 @@ from __future__ import annotations
 from contextlib import nullcontext
 from dataclasses import replace as replace_fields
 from functools import partial
-from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.dispatch import bind_in, location_of
-from shardforge.sql.bind.dml.implication import implies
+from shardforge.sql.bind.dml.arbiters import Arbiter, arbiters_of
 from shardforge.sql.bind.dml.returning import bind_returning, open_target
 from shardforge.sql.bind.dml.set_clause import (
     bind_set_clause,
@@ -29,9 +27,8 @@ from shardforge.sql.bind.dml.set_clause import (
 )
 from shardforge.sql.bind.dml.view_targets import ChangeTarget
 from shardforge.sql.bind.expressions.arrays import bind_row_items
-from shardforge.sql.bind.expressions.casts import coerce_boolean, resolve_unknown
+from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.expressions.long_values import inserted_values, ordinary
-from shardforge.sql.bind.missing import missing_column
 from shardforge.sql.bind.query.select import ONE_ROW, bind_query, bind_simple, finish
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
 from shardforge.sql.bind.row_security import as_reader_of, existing_row, names_columns, new_rows
@@ -41,14 +38,11 @@ from shardforge.sql.bind.tables import (
     assign,
     bind_column_default,
     bind_parts,
-    bind_stored,
-    bind_stored_condition,
     new_row,
     open_returned,
     open_row,
 )
 from shardforge.sql.bind.tree import (
-    BoolOp,
     ColumnId,
     ColumnRef,
     ConflictClause,
@@ -60,17 +54,14 @@ from shardforge.sql.bind.tree import (
     Project,
     ProjectSet,
     Query,
-    Relabel,
     Relation,
     Values,
 )
-from shardforge.sql.bind.walk import columns_of, conjuncts, field_names, references
-from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.bind.walk import columns_of, references
+from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.parse.literal_rows import NAME
 from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.types import oids
-
-NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"
 
 
 def bind_insert(scope: Scope, node: Node) -> Insert:
@@ -410,7 +401,7 @@ def _bind_conflict(scope: Scope, target: ChangeTarget, node: Node) -> ConflictCl
     scope.namespace = [target.shown(scope, open_row(scope, table, target.alias, existing))]
     found: dict[int, Arbiter] = {}
     if infer is not None:
-        found = _arbiters(scope, target.named, infer, existing, updating=updating)
+        found = arbiters_of(scope, target.named, infer, existing, updating=updating)
         target.note(scope, [part.column_id for index, _ in found.values() for part in index.columns], "r")
     arbiters = tuple(index for index, _ in found.values())
     assumed: dict[int, tuple[tuple[Param, Const], ...]] = {
@@ -427,113 +418,3 @@ def _bind_conflict(scope: Scope, target: ChangeTarget, node: Node) -> ConflictCl
         item = node["whereClause"]
         where = coerce_boolean(scope, bind_in(scope, item, "where"), "WHERE", location_of(item))
     return ConflictClause(arbiters, assignments, where, existing, excluded, assumed)
-
-
-Arbiter: TypeAlias = tuple[Index, tuple[tuple[Param, Const], ...]]
-"""An index, and what parameters must be for it to match."""
-
-
-def _arbiters(
-    scope: Scope, table: Table, infer: Node, ids: dict[int, ColumnId], *, updating: bool
-) -> dict[int, Arbiter]:
-    if "conname" in infer:
-        name = infer["conname"]
-        for index in table.indexes:
-            if index.constraint and index.name == name:
-                if index.exclusion and updating:
-                    raise QueryError("ON CONFLICT DO UPDATE not supported with exclusion constraints", "42809")
-                return {index.id: (index, ())}
-        raise scope.shared.error(f'constraint "{name}" for table "{table.name}" does not exist', "42704")
-    plain, expressions = _inference_elements(scope, table, infer)
-    wanted: list[Expression] = []
-    if "whereClause" in infer:
-        item = infer["whereClause"]
-        wanted = conjuncts(coerce_boolean(scope, bind_in(scope, item, "index_predicate"), "WHERE", location_of(item)))
-    found: dict[int, Arbiter] = {}
-    for index in table.indexes:
-        if index.admits_once and index.state in ("public", "newer") and index.name:
-            assumptions = _matches(scope, table, index, plain, expressions, wanted, ids)
-            if assumptions is not None:
-                found[index.id] = (index, assumptions)
-    if not found:
-        raise QueryError(NO_ARBITER, "42P10")
-    return found
-
-
-def _inference_elements(scope: Scope, table: Table, infer: Node) -> tuple[set[int], list[Expression]]:
-    plain: set[int] = set()
-    expressions: list[Expression] = []
-    for item in infer["indexElems"]:
-        element = item["IndexElem"]
-        if element.get("ordering", "SORTBY_DEFAULT") != "SORTBY_DEFAULT":
-            raise scope.shared.error("ASC/DESC is not allowed in ON CONFLICT clause", "42P10")
-        if element.get("nulls_ordering", "SORTBY_NULLS_DEFAULT") != "SORTBY_NULLS_DEFAULT":
-            raise scope.shared.error("NULLS FIRST/LAST is not allowed in ON CONFLICT clause", "42P10")
-        if "name" in element:
-            name = element["name"]
-            column = next(
-                (c for c in table.columns if c.name == name and not c.dropped and not c.hidden),
-                None,
-            )
-            if column is None:
-                raise missing_column(scope, name, infer.get("location", 0))
-            plain.add(column.id)
-        else:
-            bound = bind_in(scope, element["expr"], "index")
-            expressions.append(resolve_unknown(scope, bound, None))
-    return plain, expressions
-
-
-def _matches(
-    scope: Scope,
-    table: Table,
-    index: Index,
-    plain: set[int],
-    expressions: list[Expression],
-    wanted: list[Expression],
-    ids: dict[int, ColumnId],
-) -> tuple[tuple[Param, Const], ...] | None:
-    """The parameter values under which the index is the one that is meant; None when it never is."""
-    if {part.column_id for part in index.columns if part.expression is None} != plain:
-        return None
-    own = [
-        bind_stored(scope.shared, part.expression, table, ids, "index")
-        for part in index.columns
-        if part.expression is not None
-    ]
-    if any(e not in own for e in expressions) or any(e not in expressions for e in own):
-        return None
-    if index.predicate is None:
-        return ()
-    predicate = bind_stored_condition(scope.shared, index.predicate, table, ids, "index_predicate")
-    assumed: list[tuple[Param, Const]] = []
-    for part in conjuncts(predicate):
-        if wanted and implies(BoolOp("and", tuple(wanted)), part):
-            continue
-        likely = next((found for other in wanted if (found := _assumptions(other, part)) is not None), None)
-        if likely is None:
-            return None
-        assumed += likely
-    return tuple(assumed)
-
-
-def _assumptions(wanted: Any, part: Any) -> list[tuple[Param, Const]] | None:
-    """The parameter values under which `wanted` equals `part`; None when there are none."""
-    if isinstance(part, Const) and not isinstance(wanted, Const) and getattr(wanted, "type", 0) == part.type:
-        below = wanted
-        while isinstance(below, Relabel):  # as in `$1::varchar`, for a column whose values compare as text
-            below = below.arg
-        return [(below, part)] if isinstance(below, Param) else None
-    if isinstance(wanted, tuple) and isinstance(part, tuple) and len(wanted) == len(part):
-        pairs = list(zip(wanted, part, strict=True))
-    elif type(wanted) is type(part) and (names := field_names(type(wanted))) is not None:
-        pairs = [(getattr(wanted, name), getattr(part, name)) for name in names]
-    else:
-        return [] if wanted == part else None
-    found: list[tuple[Param, Const]] = []
-    for pair in pairs:
-        inner = _assumptions(*pair)
-        if inner is None:
-            return None
-        found += inner
-    return found

@@ -57,8 +57,6 @@ _VERBS: Final = {"CMD_INSERT": "INSERT", "CMD_UPDATE": "UPDATE", "CMD_DELETE": "
 def bind_merge(scope: Scope, node: Node) -> Merge:
     """A MergeStmt node. `scope` is a fresh level."""
     shared = scope.shared
-    if "returningClause" in node:
-        raise shared.unsupported("MERGE ... RETURNING")
     clauses = [item["MergeWhenClause"] for item in node["mergeWhenClauses"]]
     _check(scope, clauses)
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
@@ -110,8 +108,6 @@ def _check(scope: Scope, clauses: list[Node]) -> None:
     certain: set[str] = set()
     for clause in clauses:
         kind = clause["matchKind"]
-        if kind not in (_MATCHED, _NOT_MATCHED):
-            raise scope.shared.unsupported("WHEN NOT MATCHED BY SOURCE")
         if kind in certain:
             raise QueryError("unreachable WHEN clause specified after unconditional WHEN clause", "42601")
         if "condition" not in clause:

@@ -53,8 +53,6 @@ def _not_rewritten(scope: Scope, rules: list[Rule]) -> QueryError:
 
 def bind_returning(scope: Scope, node: Node) -> tuple[tuple[OutputColumn, ...], tuple[Expression, ...]]:
     """(output columns, their expressions) of a RETURNING list."""
-    if "options" in node:
-        raise scope.shared.unsupported("WITH in RETURNING")
     targets = bind_targets(scope, node["exprs"], "returning")
     resolve_unknown_targets(scope, targets)
     outputs: list[OutputColumn] = []

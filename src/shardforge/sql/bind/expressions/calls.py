@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/parser/parse_func.c (ParseFuncOrColumn).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -230,14 +230,7 @@ def _bind_call(scope: Scope, node: Node) -> Expression:
             return bind_window_call(scope, node, found, arguments, location)
         return bind_aggregate(scope, node, found, arguments, location)
     shown = ".".join(name)
-    for key, word in (
-        ("agg_star", f"{shown}(*)"),
-        ("agg_distinct", "DISTINCT"),
-        ("agg_order", "ORDER BY"),
-        ("agg_filter", "FILTER"),
-    ):
-        if node.get(key) and not (kind == "w" and key in ("agg_filter", "agg_star")):
-            raise scope.shared.error(f"{word} specified, but {shown} is not an aggregate function", "42809", location)
+    refuse_aggregate_clauses(scope, node, allowed=("agg_filter", "agg_star") if kind == "w" else ())
     if kind == "w":
         if over is None:
             raise scope.shared.error(f"window function {shown} requires an OVER clause", "42809", location)
@@ -249,6 +242,20 @@ def _bind_call(scope: Scope, node: Node) -> Expression:
             location,
         )
     return make_call(scope, found, arguments, location)
+
+
+def refuse_aggregate_clauses(scope: Scope, node: Node, allowed: Collection[str] = ()) -> None:
+    """Raises: 42809 for what only the call of an aggregate may have."""
+    shown = ".".join(strings(node["funcname"]))
+    for key, word in (
+        ("agg_star", f"{shown}(*)"),
+        ("agg_distinct", "DISTINCT"),
+        ("agg_order", "ORDER BY"),
+        ("agg_filter", "FILTER"),
+    ):
+        if node.get(key) and key not in allowed:
+            message = f"{word} specified, but {shown} is not an aggregate function"
+            raise scope.shared.error(message, "42809", node.get("location", 0))
 
 
 def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, location: int | None) -> Call:

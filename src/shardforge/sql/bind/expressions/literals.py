@@ -186,13 +186,13 @@ def _bind_collate(scope: Scope, node: Node) -> Expression:
             "42804",
             location,
         )
-    collation = _collation(scope.shared, node, location)
+    collation = collation_of(scope.shared, node, location)
     scope.shared.by_language = True  # byte order too: it overrules the collation of what may follow
     text = resolve_unknown(scope, expression, location)
     return Collated(text, collation, text.type, text.typmod)
 
 
-def _collation(shared: Shared, node: Node, location: int | None) -> str:
+def collation_of(shared: Shared, node: Node, location: int | None) -> str:
     """The stored reference to the collation that a COLLATE clause names. Raises: 42704."""
     try:
         found = collation_named(shared.catalog, strings(node["collname"]), shared.env.search_path)

@@ -138,7 +138,7 @@ def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
             item, visible = bind_item(scope, inner["relation"])
             sample(scope, item, inner)
             return item, visible
-        raise scope.shared.unsupported({"RangeTableFunc": "XMLTABLE", "JsonTable": "JSON_TABLE"}.get(kind, kind))
+        raise scope.shared.unsupported(kind)
     raise AssertionError("a FROM item has a kind")
 
 

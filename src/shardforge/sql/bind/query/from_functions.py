@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dispatch import bind, location_of
+from shardforge.sql.bind.expressions.literals import collation_of
 from shardforge.sql.bind.expressions.rows import output_fields, relation_fields
 from shardforge.sql.bind.names import column_name
 from shardforge.sql.bind.query.from_items import FunctionItem, RangeItem
@@ -18,8 +19,10 @@ from shardforge.sql.bind.scope import Fields, Node, RangeColumn, Scope
 from shardforge.sql.bind.tree import Call, ColumnId, Expression, FunctionScan, Param
 from shardforge.sql.bind.typenames import strings, type_of_node
 from shardforge.sql.bind.walk import field_names, has_set
+from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.types import oids
+from shardforge.sql.types.registry import format_type
 
 
 def bind_range_function(scope: Scope, node: Node) -> RangeItem:
@@ -62,6 +65,9 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
             columns.append(column)
             assert column.id is not None
             group.append(column.id)
+        for definition, made, (_, type_oid, _) in zip(given, group, fields, strict=False):
+            if "collClause" in definition["ColumnDef"]:
+                _collate(scope, made, type_oid, definition["ColumnDef"]["collClause"])
         groups.append(tuple(group))
     if len(columns) == 1 and not node.get("ordinality") and not _is_row(scope, bound[0]):
         item.scalar = columns[0]
@@ -80,6 +86,16 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
             uses.row_functions[id(node)] = (node, tables)
     scan = FunctionScan(tuple(called), tuple(groups), ordinality)
     return item
+
+
+def _collate(scope: Scope, column: ColumnId, type_oid: int, clause: Node) -> None:
+    """COLLATE in a column definition list. Raises: 42804, 42704."""
+    location = clause.get("location", 0)
+    if not collatable(type_oid):
+        raise scope.shared.error(f"collations are not supported by type {format_type(type_oid)}", "42804", location)
+    name = collation_of(scope.shared, clause, location)
+    if name != "default":
+        scope.shared.collate(column, name)
 
 
 def _expanded(items: list[Node]) -> list[tuple[Node, list[Node]]]:

@@ -198,6 +198,14 @@ def included(table: Table, node: Node) -> int:
     """The column of an IndexElem of INCLUDE."""
     if "name" not in node:
         raise QueryError("expressions are not supported in included columns", "0A000")
+    for given, what in (
+        ("collation" in node, "a collation"),
+        ("opclass" in node, "an operator class"),
+        (node.get("ordering", "SORTBY_DEFAULT") != "SORTBY_DEFAULT", "ASC/DESC options"),
+        (node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT") != "SORTBY_NULLS_DEFAULT", "NULLS FIRST/LAST options"),
+    ):
+        if given:
+            raise QueryError(f"including column does not support {what}", "42P17")
     column = build.column_named(table, node["name"])
     if column is None:
         raise QueryError(f'column "{node["name"]}" does not exist', "42703")

@@ -27,6 +27,7 @@ from shardforge.sql.ddl.names import find, is_on, missing, schema_of
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import replace_index, with_index
 from shardforge.sql.functions.strings.collators import NONDETERMINISTIC, index_keys
+from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.stored.chosen_names import object_names
 
 _WORDS: Final = {
@@ -37,7 +38,7 @@ _WORDS: Final = {
     "REINDEX_OBJECT_DATABASE": "REINDEX DATABASE",
 }
 _ONE_RELATION: Final = ("REINDEX_OBJECT_INDEX", "REINDEX_OBJECT_TABLE")
-_OPTIONS: Final = ("concurrently", "verbose", "tablespace")
+_OPTIONS: Final = {"concurrently", "tablespace"} | ignored_options("CLUSTER, REINDEX")
 
 
 class Plan(NamedTuple):

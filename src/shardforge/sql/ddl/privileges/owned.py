@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import (
     Extension,
     Policy,
@@ -30,10 +30,12 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.statements import carry_out
+from shardforge.sql.ddl.names import sql_words
 from shardforge.sql.ddl.privileges.acl import changed, without_role
 from shardforge.sql.ddl.privileges.grants import KINDS, change_of, rights_named
 from shardforge.sql.ddl.privileges.large_objects import drop_large_objects, large_objects_of, reassign_large_objects
 from shardforge.sql.ddl.routines.operators import leave_operators
+from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.types.registry import format_type
 
 _PLURALS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "T": "type"}
@@ -195,15 +197,20 @@ def _default_without(entry: DefaultPrivileges, roles: Container[int]) -> Default
 
 async def alter_default_privileges(ddl: Ddl, node: Node) -> str:
     """ALTER DEFAULT PRIVILEGES."""
-    options = {item["DefElem"]["defname"]: item["DefElem"]["arg"]["List"]["items"] for item in node.get("options", [])}
+    given = options_by_name(node.get("options", []), ("roles", "schemas"))
+    options = {name: argument["List"]["items"] for name, argument in given.items()}
     roles = [ddl.role(item["RoleSpec"]) for item in options.get("roles", [])] or [ddl.current_role]
     names = [item["String"]["sval"] for item in options.get("schemas", [])]
     schemas = [ddl.catalog.schema_for_lookup(name, ddl.search_path).id for name in names]
     action = node["action"]
-    kind = KINDS[action["objtype"]]
+    kind = KINDS.get(action["objtype"])
+    if kind is None:
+        raise unsupported(f"ALTER DEFAULT PRIVILEGES ON {sql_words(action['objtype'])}S")
     if kind == "n" and schemas:
         raise QueryError("cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS", "0LP01")
-    letters, _ = rights_named(action, kind)
+    letters, columns = rights_named(action, kind)
+    if columns:
+        raise QueryError("default privileges cannot be set for columns", "0LP01")
     change = change_of(ddl, action)
     database = ddl.catalog.database
     for role in roles:

@@ -18,7 +18,8 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name
 from shardforge.sql.ddl.privileges.owned import dependents
-from shardforge.sql.ddl.sequence_options import options_by_name
+from shardforge.sql.parse.options import options_by_name
+from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.types.registry import TIMESTAMPTZ, input_function
 
 _FLAGS: Final = {
@@ -52,7 +53,7 @@ def _changes(ddl: Ddl, options: list[Node]) -> tuple[dict[str, Any], dict[str, l
             fields["valid_until"] = utc_text(moment)
         elif name in ("addroleto", "rolemembers", "adminmembers"):
             lists[name] = [item["RoleSpec"] for item in arg["List"]["items"]]
-        elif name != "sysid":
+        elif name not in ignored_options("CREATE ROLE"):
             raise unsupported(f'role option "{name}"')
     return fields, lists
 
@@ -156,6 +157,8 @@ async def drop_role(ddl: Ddl, node: Node) -> str:
     if ddl.ctx.access is not None and not ddl.ctx.access.role.create_role:
         raise QueryError("permission denied to drop role", "42501")
     for spec in node["roles"]:
+        if spec["RoleSpec"]["roletype"] != "ROLESPEC_CSTRING":
+            raise QueryError("cannot use special role specifier in DROP ROLE", "22023")
         name = spec["RoleSpec"]["rolename"]
         role = ddl.catalog.role_named(name)
         if role is None:
@@ -205,6 +208,8 @@ async def grant_role(ddl: Ddl, node: Node) -> str:
     adds = bool(node.get("is_grant"))
     admin = _is_about_admin_option(node)
     for granted in node["granted_roles"]:
+        if "cols" in granted["AccessPriv"]:
+            raise QueryError("column names cannot be included in GRANT/REVOKE ROLE", "0LP01")
         group = ddl.role({"rolename": granted["AccessPriv"]["priv_name"]})
         _check_giver(ddl, group)
         members = [grantee["RoleSpec"] for grantee in node["grantee_roles"]]

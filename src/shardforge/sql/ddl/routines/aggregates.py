@@ -19,16 +19,12 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.names import checked_name, schema_or_temporary, split_name, strings
 from shardforge.sql.ddl.routines.functions import parameters_of, put_routine, type_of
+from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.pgdata import ProcRow
 from shardforge.sql.routines.validation import check_polymorphic
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
-_WITHOUT_EFFECT: Final = frozenset(
-    "finalfunc_modify combinefunc serialfunc deserialfunc msspace mfinalfunc mfinalfunc_extra"
-    " mfinalfunc_modify minitcond sortop sspace".split()
-)
-"""The options that only make an aggregate faster in PostgreSQL."""
 _KNOWN: Final = frozenset(
     "sfunc stype initcond finalfunc finalfunc_extra parallel basetype msfunc minvfunc mstype".split()
 )
@@ -44,7 +40,7 @@ async def create_aggregate(ddl: Ddl, node: Node) -> str:
         name = _OLD_NAMES.get(option["defname"], option["defname"])
         if name in _KNOWN:
             given[name] = option.get("arg", {})
-        elif option["defname"] not in _WITHOUT_EFFECT:
+        elif option["defname"] not in ignored_options("CREATE AGGREGATE"):
             ddl.ctx.notice("WARNING", "42601", f'aggregate attribute "{option["defname"]}" not recognized')
     for name in ("stype", "sfunc"):
         if name not in given:

@@ -34,6 +34,7 @@ from shardforge.sql.ddl.routines.uses import uses_of
 from shardforge.sql.ddl.set_clauses import stored_setting
 from shardforge.sql.ddl.views.query import DependentViews, resolved_source
 from shardforge.sql.parse import deparse_expression, deparse_statement
+from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.routines.compilation import Types
 from shardforge.sql.routines.python import PYTHON, switched_off
 from shardforge.sql.routines.symbols import OF_SYMBOLS, call_of, symbol_named
@@ -149,6 +150,7 @@ def _result(ddl: Ddl, node: Node, parameters: Sequence[Parameter]) -> tuple[int,
 
 def _attributes(ddl: Ddl, options: list[Node], routine: Routine) -> Routine:
     """The routine with what the options say, but for its language and body."""
+    options_by_name(option for option in options if option["DefElem"]["defname"] != "set")  # only SET may come twice
     for option in options:
         name, arg = option["DefElem"]["defname"], option["DefElem"].get("arg", {})
         if routine.kind == "p" and name not in _OF_PROCEDURES:
@@ -177,7 +179,7 @@ def _attributes(ddl: Ddl, options: list[Node], routine: Routine) -> Routine:
             key, value = stored_setting(ddl, arg["VariableSetStmt"])
             kept = [pair for pair in routine.settings if pair[0].lower() != key.lower() and key]
             routine = replace(routine, settings=tuple(kept if value is None else [*kept, (key, value)]))
-        elif name in ("window", "support", "transform"):
+        elif name not in ("as", "language"):
             raise unsupported(f"{name.upper()} of a function")
     return routine
 

@@ -24,12 +24,9 @@ from shardforge.sql.ddl.routines.aggregates import create_aggregate
 from shardforge.sql.ddl.types import require_usage, type_name
 from shardforge.sql.ddl.usertypes.collations import create_collation
 from shardforge.sql.ddl.usertypes.text_search import create_configuration, create_dictionary
+from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.types.registry import format_type
 
-_HINTS: Final = frozenset(
-    {"commutator", "negator", "restrict", "join", "hashes", "merges", "sort1", "sort2", "ltcmp", "gtcmp"}
-)
-"""The options that only help the planner of PostgreSQL."""
 _OTHERS: Final = {
     "OBJECT_AGGREGATE": create_aggregate,
     "OBJECT_COLLATION": create_collation,
@@ -57,7 +54,13 @@ async def define(ddl: Ddl, node: Node) -> str:
     given: dict[str, Any] = {}
     for item in node["definition"]:
         option = item["DefElem"]
-        if option["defname"] not in {"leftarg", "rightarg", "procedure", "function", *_HINTS}:
+        if option["defname"] not in {
+            "leftarg",
+            "rightarg",
+            "procedure",
+            "function",
+            *ignored_options("CREATE OPERATOR"),
+        }:
             ddl.ctx.notice("WARNING", "42601", f'operator attribute "{option["defname"]}" not recognized')
         given[option["defname"]] = option.get("arg")
     function = given.get("procedure") or given.get("function")

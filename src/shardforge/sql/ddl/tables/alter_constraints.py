@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import (
     Check,
     Index,
@@ -205,8 +205,6 @@ async def alter_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
         if name in build.constraint_names(table):
             raise QueryError(f'constraint "{name}" of relation "{table.name}" is not a foreign key constraint', "42809")
         raise QueryError(f'constraint "{name}" of relation "{table.name}" does not exist', "42704")
-    if not node.get("alterDeferrability"):
-        raise unsupported("this form of ALTER CONSTRAINT")
     deferrable, deferred = bool(node.get("deferrable")), bool(node.get("initdeferred"))
     keys = tuple(
         replace(key, deferrable=deferrable, initially_deferred=deferred) if key.name == name else key

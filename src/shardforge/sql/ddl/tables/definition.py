@@ -7,6 +7,7 @@ column, as PostgreSQL does. Source: PostgreSQL 15, src/backend/parser/parse_util
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.tree import OutputColumn
@@ -18,6 +19,12 @@ from shardforge.sql.ddl.names import checked_name, position_of, strings
 from shardforge.sql.ddl.types import column_type, serial_type
 from shardforge.sql.functions.strings.collators import index_keys
 from shardforge.sql.types.registry import format_type
+
+_CONTRADICTIONS: Final = {
+    ("CONSTR_ATTR_DEFERRABLE", "CONSTR_ATTR_NOT_DEFERRABLE"): "multiple DEFERRABLE/NOT DEFERRABLE clauses not allowed",
+    ("CONSTR_ATTR_DEFERRED", "CONSTR_ATTR_IMMEDIATE"): "multiple INITIALLY IMMEDIATE/DEFERRED clauses not allowed",
+    ("CONSTR_ATTR_DEFERRED", "CONSTR_ATTR_NOT_DEFERRABLE"): "constraint declared INITIALLY DEFERRED must be DEFERRABLE",
+}
 
 
 @dataclass(slots=True)
@@ -132,8 +139,6 @@ class Definition:
 def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDefinition:
     """Collect a ColumnDef with its constraints into the definition."""
     name = checked_name(node["colname"])
-    if node.get("compression") or node.get("storage_name"):
-        raise unsupported("STORAGE and COMPRESSION of a column")
     serial = serial_type(node["typeName"])
     if serial:
         type_oid, typmod, domain = serial, -1, 0
@@ -221,8 +226,14 @@ class _Constraints:
 
     def read(self, nodes: list[Node]) -> None:
         """Collect every constraint of the column."""
+        timing: set[str] = set()
         for node in nodes:
+            kind = node["contype"]
+            timing = timing | {kind} if kind.startswith("CONSTR_ATTR_") else set()
             self._one(node)
+            for pair, message in _CONTRADICTIONS.items():
+                if timing.issuperset(pair):
+                    raise QueryError(message, "42601", position=position_of(node))
         self._check_combination()
 
     def _one(self, node: Node) -> None:
@@ -247,8 +258,6 @@ class _Constraints:
         elif kind == "CONSTR_GENERATED":
             if column.generated is not None:
                 raise self._error("multiple generation clauses specified", node)
-            if node.get("generated_kind", "s") != "s":
-                raise unsupported("a VIRTUAL generated column")
             column.generated = node["raw_expr"]
         elif kind in (
             "CONSTR_ATTR_DEFERRABLE",
@@ -307,8 +316,6 @@ def read_constraint(
     deferrable, deferred = bool(node.get("deferrable")), bool(node.get("initdeferred"))
     own = [column] if column is not None else []
     if kind in ("CONSTR_PRIMARY", "CONSTR_UNIQUE"):
-        if node.get("without_overlaps"):
-            raise unsupported("WITHOUT OVERLAPS")
         key = KeyDefinition(
             name,
             kind == "CONSTR_PRIMARY",
@@ -328,8 +335,6 @@ def read_constraint(
         into.checks.append(CheckDefinition(name, node["raw_expr"], valid, no_inherit=no_inherit))
         return None
     if kind == "CONSTR_FOREIGN":
-        if node.get("fk_matchtype", "s") == "p":
-            raise QueryError("MATCH PARTIAL not yet implemented", "0A000")
         foreign_key = ForeignKeyDefinition(
             name,
             own or strings(node["fk_attrs"]),

@@ -33,7 +33,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing, schema_of, shown, split_name, strings
 from shardforge.sql.ddl.privileges.statement_rights import may_reference
-from shardforge.sql.ddl.sequence_options import apply_options, options_by_name
+from shardforge.sql.ddl.sequence_options import apply_options
 from shardforge.sql.ddl.tables.definition import (
     CheckDefinition,
     ColumnDefinition,
@@ -43,6 +43,7 @@ from shardforge.sql.ddl.tables.definition import (
 )
 from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.execute.constraints.key_types import check_comparable
+from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.indexes import is_valid

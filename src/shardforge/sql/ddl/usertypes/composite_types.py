@@ -24,7 +24,7 @@ from shardforge.storedtypes import COMPOSITE_OIDS
 
 
 def _names(place: Node) -> list[str]:
-    return [place["schemaname"], place["relname"]] if "schemaname" in place else [place["relname"]]
+    return [place[part] for part in ("catalogname", "schemaname", "relname") if part in place]
 
 
 async def create_composite(ddl: Ddl, node: Node) -> str:

@@ -27,6 +27,8 @@ def read_view_options(items: list[Node]) -> dict[str, str]:
     for item in items:
         option = item["DefElem"]
         name, value = option["defname"], option_text(option.get("arg"))
+        if "defnamespace" in option:
+            raise QueryError(f'unrecognized parameter namespace "{option["defnamespace"]}"', "22023")
         if name == _CHECK_OPTION:
             if value not in ("local", "cascaded"):
                 raise QueryError(

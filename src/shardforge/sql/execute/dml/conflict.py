@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.dml.insert import NO_ARBITER
+from shardforge.sql.bind.dml.arbiters import NO_ARBITER
 from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.execute.constraints.exclusions import Exclusion
 from shardforge.sql.execute.constraints.row_security import RowTests, RowValues, tests_of

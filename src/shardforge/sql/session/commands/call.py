@@ -8,6 +8,7 @@ from typing import Any
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.state import SessionState
@@ -17,7 +18,8 @@ Node = dict[str, Any]
 
 async def do(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """DO: an anonymous block."""
-    options = {item["DefElem"]["defname"]: item["DefElem"]["arg"]["String"].get("sval", "") for item in node["args"]}
+    given = options_by_name(node["args"], ("as", "language"))
+    options = {name: argument["String"].get("sval", "") for name, argument in given.items()}
     language = options.get("language", "plpgsql").lower()
     if "as" not in options:
         raise QueryError("no inline code specified", "42601")

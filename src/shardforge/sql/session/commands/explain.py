@@ -9,6 +9,9 @@ from typing import Any
 from shardforge.errors import QueryError, serialization_failure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.typenames import visible_types
+from shardforge.sql.ddl.tables.storage_options import option_text
+from shardforge.sql.parse.options import flag
+from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.session.commands.explain_formats import FORMATS, without_costs
 from shardforge.sql.session.commands.prepared_sql import executed
 from shardforge.sql.session.outcome import Outcome
@@ -19,36 +22,22 @@ from shardforge.sql.types.oids import TEXT
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
 Node = dict[str, Any]
-_OPTIONS = {
-    "analyze",
-    "costs",
-    "verbose",
-    "buffers",
-    "timing",
-    "summary",
-    "settings",
-    "wal",
-    "format",
-    "generic_plan",
-}
+_FLAGS = {"analyze", "costs"} | ignored_options("EXPLAIN")
 
 
-def _options(node: Node) -> dict[str, str]:
-    options: dict[str, str] = {}
+def _options(node: Node) -> dict[str, Any]:
+    options: dict[str, Any] = {"format": "text"}
     for item in node.get("options", []):
-        element = item["DefElem"]
-        name = element["defname"]
-        if name not in _OPTIONS:
+        name, argument = item["DefElem"]["defname"], item["DefElem"].get("arg")
+        if name != "format" and name not in _FLAGS:
             raise QueryError(f'unrecognized EXPLAIN option "{name}"', "42601")
-        argument = element.get("arg", {})
-        value = argument.get("String", argument.get("Boolean", argument.get("Integer", {"sval": "true"})))
-        options[name] = str(value.get("sval", value.get("boolval", value.get("ival", False)))).lower()
+        options[name] = option_text(argument).lower() if name == "format" else flag(name, argument)
     return options
 
 
 def columns_of(node: Node) -> tuple[OutputColumn, ...]:
     """The one column of the answer. Raises: 22023, 42601 for options that there are not."""
-    form = _options(node).get("format", "text")
+    form = _options(node)["format"]
     if form != "text" and form not in FORMATS:
         raise QueryError(f'unrecognized value for EXPLAIN option "format": "{form}"', "22023")
     oid = TEXT if form == "text" else FORMATS[form][0]
@@ -60,7 +49,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     columns, options = columns_of(node), _options(node)
     whole = _prepared(session, prepared, node["query"])
     inner, values = _planned(session, whole, params)
-    analyzes = options.get("analyze", "false") in ("true", "on", "1")
+    analyzes = options.get("analyze", False)
     if session.access is not None:
         session.access.check(inner.needs)
     if inner.steps is not None:
@@ -79,10 +68,10 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
         context.transaction = session.transaction()
         lines = inner.executable.plan.explain() + inner.executable.explain_columns(context, values)
     lines = [visible_types(line, session.catalog, session.search_path) for line in lines]
-    form = options.get("format", "text")
+    form = options["format"]
     if form != "text":
         return Outcome("EXPLAIN", columns, rows=[(FORMATS[form][1](lines),)])
-    if options.get("costs") in ("false", "off", "0"):
+    if not options.get("costs", True):
         lines = [without_costs(line) for line in lines]
     return Outcome("EXPLAIN", columns, rows=[(line,) for line in lines])
 

@@ -27,6 +27,7 @@ from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.functions.json.build import json_writer
+from shardforge.sql.parse.options import flag
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.settings.values import Settings
@@ -73,13 +74,15 @@ def take_options(node: Node) -> tuple[Node, Options | None]:
             others.append(item)
     if OPTION not in given:
         return node, None
+    if not flag(OPTION, given[OPTION]):
+        return {**node, "options": [item for item in node["options"] if item["DefElem"]["defname"] != OPTION]}, None
     resolved = _number(given, "resolved")
     if resolved is not None and not 0 < resolved <= 3600:
         raise QueryError("RESOLVED is a number of seconds above 0 and up to 3600", "22023")
     options = Options(
         _timestamp(given, "cursor"),
         _timestamp(given, "until"),
-        "initial_scan" in given,
+        "initial_scan" in given and flag("initial_scan", given["initial_scan"]),
         RESOLVED_SECONDS if resolved is None else resolved,
     )
     if options.cursor is not None and options.initial_scan:

@@ -10,15 +10,15 @@ from dataclasses import replace
 from typing import Any
 
 from shardforge.errors import QueryError
+from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.session.copy.format import CopyFormat
 from shardforge.sql.types.encodings import encoding_named
 
 Node = dict[str, Any]
 
-_KNOWN = frozenset(
+_KNOWN = ignored_options("COPY") | frozenset(
     (
         "format",
-        "freeze",
         "delimiter",
         "null",
         "header",

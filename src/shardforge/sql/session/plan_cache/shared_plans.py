@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.sql.parse import Statement
+from shardforge.sql.parse import Statement, checked
 from shardforge.sql.session.instance import SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache import parameterize, values_plans
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -21,7 +21,7 @@ def prepare_shared(
 ) -> Prepared:
     """The parsed statement of `text`, ready to run, and in the plan cache where it can be shared."""
     try:
-        return _shared(session, text, statement, declared_types)
+        return _shared(session, text, checked(statement), declared_types)
     except QueryError as error:
         if session.past is not None and error.sqlstate in _UNDEFINED:
             session.past.check_names()

@@ -10,9 +10,11 @@ from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from shardforge.sql.bind.environment import USING_ALIAS
+from shardforge.sql.bind.expressions.literals import collation_of
 from shardforge.sql.bind.names import UNNAMED, column_name
 from shardforge.sql.bind.scope import Node
 from shardforge.sql.bind.typenames import strings, written_type
+from shardforge.sql.catalog.object_names import collation_name
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.stored.printer.function_calls import direction, key_text, window_text
@@ -444,7 +446,11 @@ def _typed_columns(p: Printer, definitions: Sequence[Node], names: Sequence[str]
     texts = []
     for item, name in zip(definitions, names, strict=False):
         oid, typmod, domain = written_type(p.writer_scope.shared, item["ColumnDef"]["typeName"])
-        texts.append(f"{quote_identifier(name)} {p.reader.type_name(domain or oid, -1 if domain else typmod)}")
+        text = f"{quote_identifier(name)} {p.reader.type_name(domain or oid, -1 if domain else typmod)}"
+        clause = item["ColumnDef"].get("collClause")
+        if clause is not None and (kept := collation_of(p.writer_scope.shared, clause, None)) != "default":
+            text += f" COLLATE {collation_name(p.reader.catalog, kept, p.reader.search_path)}"
+        texts.append(text)
     return f"({', '.join(texts)})"
 
 

@@ -1,0 +1,160 @@
+"""The unique indexes that ON CONFLICT means.
+
+Source: PostgreSQL 15, src/backend/optimizer/util/plancat.c (infer_arbiter_indexes).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.dml.implication import implies
+from shardforge.sql.bind.expressions.casts import coerce_boolean, resolve_unknown
+from shardforge.sql.bind.missing import missing_column
+from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.tables import (
+    bind_stored,
+    bind_stored_condition,
+)
+from shardforge.sql.bind.tree import (
+    BoolOp,
+    ColumnId,
+    Const,
+    Expression,
+    Param,
+    Relabel,
+)
+from shardforge.sql.bind.typenames import strings
+from shardforge.sql.bind.walk import conjuncts, field_names, references
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.object_names import collation_named
+from shardforge.sql.catalog.operator_classes import compares_as
+
+NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"
+Arbiter: TypeAlias = tuple[Index, tuple[tuple[Param, Const], ...]]
+"""An index, and what parameters must be for it to match."""
+
+
+class _Element(NamedTuple):
+    """A column's id or an expression, with the collation and the operator class that the index must have for it."""
+
+    key: int | Expression
+    collation: str | None
+    operator_class: str | None
+
+
+def arbiters_of(
+    scope: Scope, table: Table, infer: Node, ids: dict[int, ColumnId], *, updating: bool
+) -> dict[int, Arbiter]:
+    """The indexes that an InferClause means, by their ids. Raises: 42P10, 42704, 42809."""
+    if "conname" in infer:
+        name = infer["conname"]
+        for index in table.indexes:
+            if index.constraint and index.name == name:
+                if index.exclusion and updating:
+                    raise QueryError("ON CONFLICT DO UPDATE not supported with exclusion constraints", "42809")
+                return {index.id: (index, ())}
+        raise scope.shared.error(f'constraint "{name}" for table "{table.name}" does not exist', "42704")
+    elements = [_element(scope, table, item["IndexElem"], infer.get("location", 0)) for item in infer["indexElems"]]
+    wanted: list[Expression] = []
+    if "whereClause" in infer:
+        item = infer["whereClause"]
+        wanted = conjuncts(coerce_boolean(scope, bind_in(scope, item, "index_predicate"), "WHERE", location_of(item)))
+    found: dict[int, Arbiter] = {}
+    for index in table.indexes:
+        if index.admits_once and index.state in ("public", "newer") and index.name:
+            fits = _has_elements(scope, table, index, elements, ids)
+            assumptions = _implied(scope, table, index, wanted, ids) if fits else None
+            if assumptions is not None:
+                found[index.id] = (index, assumptions)
+    if not found:
+        raise QueryError(NO_ARBITER, "42P10")
+    return found
+
+
+def _element(scope: Scope, table: Table, node: Node, location: int) -> _Element:
+    if node.get("ordering", "SORTBY_DEFAULT") != "SORTBY_DEFAULT":
+        raise scope.shared.error("ASC/DESC is not allowed in ON CONFLICT clause", "42P10")
+    if node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT") != "SORTBY_NULLS_DEFAULT":
+        raise scope.shared.error("NULLS FIRST/LAST is not allowed in ON CONFLICT clause", "42P10")
+    key: int | Expression
+    if "name" in node:
+        column = next((c for c in table.columns if c.name == node["name"] and not c.dropped and not c.hidden), None)
+        if column is None:
+            raise missing_column(scope, node["name"], location)
+        key = column.id
+    else:
+        key = resolve_unknown(scope, bind_in(scope, node["expr"], "index"), None)
+    catalog, path = scope.shared.catalog, scope.shared.env.search_path
+    collation = collation_named(catalog, strings(node["collation"]), path) if "collation" in node else None
+    return _Element(key, collation, strings(node["opclass"])[-1] if "opclass" in node else None)
+
+
+def _has_elements(scope: Scope, table: Table, index: Index, elements: list[_Element], ids: dict[int, ColumnId]) -> bool:
+    """Whether the index has these elements in any order, and no others."""
+    plain = {element.key for element in elements if isinstance(element.key, int)}
+    if {part.column_id for part in index.columns if part.expression is None} != plain:
+        return False
+    keys = [
+        part.column_id if part.expression is None else bind_stored(scope.shared, part.expression, table, ids, "index")
+        for part in index.columns
+    ]
+
+    def fits(element: _Element, part: IndexColumn, key: int | Expression) -> bool:
+        return (
+            element.key == key
+            and (element.collation is None or element.collation == (part.collation or _collation(table, key, ids)))
+            and (element.operator_class is None or compares_as(element.operator_class, index.method, part))
+        )
+
+    return all(any(key == element.key for element in elements) for key in keys) and all(
+        any(fits(element, *own) for own in zip(index.columns, keys, strict=True)) for element in elements
+    )
+
+
+def _collation(table: Table, key: int | Expression, ids: dict[int, ColumnId]) -> str:
+    """The collation that an index column has from its column, or from the columns of its expression."""
+    used = {key} if isinstance(key, int) else {own for own, column in ids.items() if column in references(key)}
+    named = {column.collation for column in table.columns if column.id in used and column.collation}
+    return named.pop() if len(named) == 1 else "default"
+
+
+def _implied(
+    scope: Scope, table: Table, index: Index, wanted: list[Expression], ids: dict[int, ColumnId]
+) -> tuple[tuple[Param, Const], ...] | None:
+    """The parameter values under which `wanted` implies the index's condition; None when it never does."""
+    if index.predicate is None:
+        return ()
+    predicate = bind_stored_condition(scope.shared, index.predicate, table, ids, "index_predicate")
+    assumed: list[tuple[Param, Const]] = []
+    for part in conjuncts(predicate):
+        if wanted and implies(BoolOp("and", tuple(wanted)), part):
+            continue
+        likely = next((found for other in wanted if (found := _assumptions(other, part)) is not None), None)
+        if likely is None:
+            return None
+        assumed += likely
+    return tuple(assumed)
+
+
+def _assumptions(wanted: Any, part: Any) -> list[tuple[Param, Const]] | None:
+    """The parameter values under which `wanted` equals `part`; None when there are none."""
+    if isinstance(part, Const) and not isinstance(wanted, Const) and getattr(wanted, "type", 0) == part.type:
+        below = wanted
+        while isinstance(below, Relabel):  # as in `$1::varchar`, for a column whose values compare as text
+            below = below.arg
+        return [(below, part)] if isinstance(below, Param) else None
+    if isinstance(wanted, tuple) and isinstance(part, tuple) and len(wanted) == len(part):
+        pairs = list(zip(wanted, part, strict=True))
+    elif type(wanted) is type(part) and (names := field_names(type(wanted))) is not None:
+        pairs = [(getattr(wanted, name), getattr(part, name)) for name in names]
+    else:
+        return [] if wanted == part else None
+    found: list[tuple[Param, Const]] = []
+    for pair in pairs:
+        inner = _assumptions(*pair)
+        if inner is None:
+            return None
+        found += inner
+    return found

@@ -1,0 +1,115 @@
+"""No clause is accepted and ignored: a statement is refused if its tree has a field that nothing would read.
+
+The parser knows more SQL than is supported, and each release of it knows more still. It leaves out the fields that have
+their default, so whatever a tree has must stand in `fields` or in `without_effect`.
+
+A statement is checked when it is about to be prepared, and not when it is parsed, because a routine may have a branch
+that is never taken. Stored views, defaults and the like were checked as part of the statement that made them.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeAlias
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.parse.fields import IMPLIED, READ, REQUIRED
+from shardforge.sql.parse.statements import Node, Statement, char_position
+from shardforge.sql.parse.without_effect import WITHOUT_EFFECT
+
+Shape: TypeAlias = dict[str, str | frozenset[str]]
+"""For each field of a kind of node: the values that it may have, the kind of node in it, `_ANY` or `_UNSEEN`."""
+_ANY: Final = ""
+"""Any value will do. Nodes in it come under their names."""
+_UNSEEN: Final = "?"
+"""It does not matter what is in the field."""
+
+_WORDS: Final = {
+    "ATAlterConstraint.alterDeferrability": "this form of ALTER CONSTRAINT",
+    "ATAlterConstraint.alterEnforceability": "ALTER CONSTRAINT ... [NOT] ENFORCED",
+    "ATAlterConstraint.alterInheritability": "ALTER CONSTRAINT ... [NO] INHERIT",
+    "CONSTR_ATTR_ENFORCED": "ENFORCED",
+    "CONSTR_ATTR_NOT_ENFORCED": "NOT ENFORCED",
+    "CONSTR_CHECK.is_enforced": "NOT ENFORCED",
+    "CONSTR_FOREIGN.fk_with_period": "PERIOD in a foreign key",
+    "CONSTR_FOREIGN.is_enforced": "NOT ENFORCED",
+    "CONSTR_FOREIGN.pk_with_period": "PERIOD in a foreign key",
+    "CONSTR_GENERATED.generated_kind": "a VIRTUAL generated column",
+    "CONSTR_NOTNULL.is_no_inherit": "NOT NULL NO INHERIT",
+    "CONSTR_NOTNULL.keys": "NOT NULL as a constraint of its own",
+    "CONSTR_NOTNULL.skip_validation": "NOT NULL as a constraint of its own",
+    "CONSTR_PRIMARY.without_overlaps": "WITHOUT OVERLAPS",
+    "CONSTR_UNIQUE.without_overlaps": "WITHOUT OVERLAPS",
+    "ColumnDef.compression": "COMPRESSION of a column",
+    "ColumnDef.fdwoptions": "OPTIONS of a column",
+    "ColumnDef.storage_name": "STORAGE of a column",
+    "DefElem.defaction": "ADD, SET or DROP in OPTIONS",
+    "JsonTable": "JSON_TABLE",
+    "MergeStmt.returningClause": "MERGE ... RETURNING",
+    "MergeSupportFunc": "MERGE_ACTION",
+    "MergeWhenClause.matchKind": "WHEN NOT MATCHED BY SOURCE",
+    "RangeTableFunc": "XMLTABLE",
+    "ReturningClause.options": "WITH in RETURNING",
+    "XmlSerialize.indent": "INDENT in XMLSERIALIZE",
+}
+"""What users call the nodes and fields that are refused."""
+
+
+def _shape(name: str) -> Shape:
+    shape: Shape = {"location": _UNSEEN, "contype": _UNSEEN}
+    for entry in f"{READ[name]} {IMPLIED.get(name, '')}".split():
+        field, _, choices = entry.partition("=")
+        field, _, kind = field.partition(":")
+        prefix, _, endings = choices.removesuffix(")").partition("(")
+        shape[field] = frozenset(prefix + ending for ending in endings.split("|")) if choices else kind
+    return shape
+
+
+def _shapes() -> dict[str, Shape]:
+    shapes = {name: _shape(name) for name in READ}
+    for clause in WITHOUT_EFFECT.values():
+        for entry in clause.fields.split():
+            name, field = entry.split(".")
+            shapes[name][field] = _UNSEEN
+    return shapes
+
+
+SHAPES: Final = _shapes()
+
+
+def checked(statement: Statement) -> Statement:
+    """The statement, if all of its clauses are obeyed or need not be. Raises: 0A000.
+
+    A kind of statement that is not supported at all is refused by name when it is run.
+    """
+    waiting: list[tuple[str, Any]] = [part for part in statement.node.items() if part[0] in SHAPES]
+    while waiting:
+        yield_point()
+        name, node = waiting.pop()
+        if not isinstance(node, dict):  # a long list of literals
+            continue
+        name = node.get("contype", name)
+        shape = SHAPES.get(name)
+        if shape is None:
+            raise _refusal(name, node, statement)
+        for field, value in node.items():
+            rule = shape.get(field)
+            if rule == _ANY:
+                if isinstance(value, dict):
+                    waiting += value.items()
+                elif isinstance(value, list):
+                    for item in value:
+                        waiting += item.items()
+            elif isinstance(rule, str):
+                if rule != _UNSEEN:
+                    waiting.append((rule, value))
+            elif rule is None or value not in rule:
+                raise _refusal(f"{name}.{field}", node, statement)
+        if name in REQUIRED and REQUIRED[name] not in node:
+            raise _refusal(f"{name}.{REQUIRED[name]}", node, statement)
+    return statement
+
+
+def _refusal(what: str, node: Node, statement: Statement) -> QueryError:
+    words = _WORDS.get(what, "SQL/JSON" if what.startswith("Json") else f"the clause that the parser calls {what}")
+    return unsupported(words, position=char_position(statement.text, node.get("location", -1)))

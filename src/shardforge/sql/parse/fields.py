@@ -1,0 +1,272 @@
+"""The fields of the parse tree that are obeyed. A statement with any other is refused (`clauses`). PURE.
+
+To support a clause, write the code that reads its field, and add the field here. A test runs statements over trees
+that note each access, and compares that with this table.
+
+    name            a value, a node under its name, or a list of such nodes
+    name:Type       a node that comes without its name
+    name=A_(B|C)    one of A_B and A_C. An enum without such a list goes to a table that refuses what it lacks
+
+A constraint goes by its kind, because each kind has fields of its own.
+Source: libpg_query 18, pg_query.proto.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+_BEHAVIOR: Final = "behavior=DROP_(RESTRICT|CASCADE)"
+_DIRECTION: Final = "SORTBY_(DEFAULT|ASC|DESC|USING)"
+_NULLS: Final = "SORTBY_NULLS_(DEFAULT|FIRST|LAST)"
+_OVERRIDE: Final = "override=OVERRIDING_(NOT_SET|USER_VALUE|SYSTEM_VALUE)"
+_ON_COMMIT: Final = "ONCOMMIT_(NOOP|PRESERVE_ROWS|DELETE_ROWS|DROP)"
+_XML_OPTION: Final = "xmloption=XMLOPTION_(DOCUMENT|CONTENT)"
+_CHANGE: Final = "relation:RangeVar withClause:WithClause"
+_KEY: Final = "conname keys including options indexname deferrable initdeferred"
+
+_EXPRESSIONS: Final = {
+    "A_ArrayExpr": "elements",
+    "A_Const": "ival:Integer fval:Float boolval:Boolean sval:String bsval:BitString isnull",
+    "A_Expr": "name lexpr rexpr kind=AEXPR_(OP|OP_ANY|OP_ALL|DISTINCT|NOT_DISTINCT|NULLIF|IN|LIKE|ILIKE|SIMILAR|BETWEEN"
+    "|NOT_BETWEEN|BETWEEN_SYM|NOT_BETWEEN_SYM)",
+    "A_Indices": "is_slice lidx uidx",
+    "A_Indirection": "arg indirection",
+    "A_Star": "",
+    "BitString": "bsval",
+    "BoolExpr": "args boolop=(AND_EXPR|OR_EXPR|NOT_EXPR)",
+    "Boolean": "boolval",
+    "BooleanTest": "arg booltesttype=IS_(TRUE|NOT_TRUE|FALSE|NOT_FALSE|UNKNOWN|NOT_UNKNOWN)",
+    "CaseExpr": "arg args defresult",
+    "CaseWhen": "expr result",
+    "CoalesceExpr": "args",
+    "CollateClause": "arg collname",
+    "ColumnRef": "fields",
+    "CurrentOfExpr": "cursor_name",
+    "Float": "fval",
+    "FuncCall": "funcname args agg_order agg_filter over:WindowDef agg_within_group agg_star agg_distinct"
+    " func_variadic",
+    "GroupingFunc": "args",
+    "Integer": "ival",
+    "List": "items",
+    "MinMaxExpr": "args op=IS_(GREATEST|LEAST)",
+    "MultiAssignRef": "source colno ncolumns",
+    "NamedArgExpr": "arg name",
+    "NullTest": "arg nulltesttype=IS_(NULL|NOT_NULL)",
+    "ParamRef": "number",
+    "RowExpr": "args",
+    "SQLValueFunction": "op typmod",
+    "SetToDefault": "",
+    "String": "sval",
+    "SubLink": "testexpr operName subselect"
+    " subLinkType=(EXISTS_SUBLINK|ALL_SUBLINK|ANY_SUBLINK|EXPR_SUBLINK|ARRAY_SUBLINK)",
+    "TypeCast": "arg typeName:TypeName",
+    "TypeName": "names setof pct_type typmods arrayBounds",
+    "XmlExpr": f"op name named_args args {_XML_OPTION}",
+    "XmlSerialize": f"expr typeName:TypeName {_XML_OPTION}",
+}
+
+_QUERIES: Final = {
+    "Alias": "aliasname colnames",
+    "CTECycleClause": "cycle_col_list cycle_mark_column cycle_mark_value cycle_mark_default cycle_path_column",
+    "CTESearchClause": "search_col_list search_breadth_first search_seq_column",
+    "CommonTableExpr": "ctename aliascolnames ctequery search_clause:CTESearchClause cycle_clause:CTECycleClause"
+    " ctematerialized=CTEMaterialize(Default|Always|Never)",
+    "DeleteStmt": f"{_CHANGE} usingClause whereClause returningClause:ReturningClause",
+    "GroupingSet": "content kind=GROUPING_SET_(EMPTY|ROLLUP|CUBE|SETS)",
+    "InferClause": "indexElems whereClause conname",
+    "InsertStmt": f"{_CHANGE} cols selectStmt onConflictClause:OnConflictClause returningClause:ReturningClause"
+    f" {_OVERRIDE}",
+    "IntoClause": f"rel:RangeVar colNames accessMethod options skipData onCommit={_ON_COMMIT}",
+    "JoinExpr": "isNatural larg rarg usingClause join_using_alias:Alias quals alias:Alias"
+    " jointype=JOIN_(INNER|LEFT|FULL|RIGHT)",
+    "LockingClause": "lockedRels strength=LCS_FOR(KEYSHARE|SHARE|NOKEYUPDATE|UPDATE)"
+    " waitPolicy=LockWait(Block|Skip|Error)",
+    "MergeStmt": f"{_CHANGE} sourceRelation joinCondition mergeWhenClauses",
+    "MergeWhenClause": "condition targetList values matchKind=MERGE_WHEN_(MATCHED|NOT_MATCHED_BY_TARGET)"
+    f" commandType=CMD_(UPDATE|INSERT|DELETE|NOTHING) {_OVERRIDE}",
+    "OnConflictClause": "infer:InferClause targetList whereClause action=ONCONFLICT_(NOTHING|UPDATE)",
+    "RangeFunction": "ordinality functions alias:Alias coldeflist",
+    "RangeSubselect": "lateral subquery alias:Alias",
+    "RangeTableSample": "relation method args repeatable",
+    "RangeVar": "catalogname schemaname relname inh alias:Alias relpersistence=(p|u|t)",
+    "ResTarget": "name indirection val",
+    "ReturningClause": "exprs",
+    "SelectStmt": "distinctClause intoClause:IntoClause targetList fromClause whereClause groupClause groupDistinct"
+    " havingClause windowClause valuesLists sortClause limitOffset limitCount lockingClause withClause:WithClause all"
+    " larg:SelectStmt rarg:SelectStmt limitOption=LIMIT_OPTION_(DEFAULT|COUNT|WITH_TIES)"
+    " op=SETOP_(NONE|UNION|INTERSECT|EXCEPT)",
+    "SortBy": f"node useOp sortby_dir={_DIRECTION} sortby_nulls={_NULLS}",
+    "UpdateStmt": f"{_CHANGE} targetList whereClause fromClause returningClause:ReturningClause",
+    "WindowDef": "name refname partitionClause orderClause frameOptions startOffset endOffset",
+    "WithClause": "ctes recursive",
+}
+
+_CONSTRAINTS: Final = {
+    "CONSTR_ATTR_DEFERRABLE": "",
+    "CONSTR_ATTR_DEFERRED": "",
+    "CONSTR_ATTR_IMMEDIATE": "",
+    "CONSTR_ATTR_NOT_DEFERRABLE": "",
+    "CONSTR_CHECK": "conname raw_expr skip_validation is_no_inherit",
+    "CONSTR_DEFAULT": "raw_expr",
+    "CONSTR_EXCLUSION": "conname access_method exclusions including options where_clause deferrable initdeferred",
+    "CONSTR_FOREIGN": "conname pktable:RangeVar fk_attrs pk_attrs fk_del_set_cols skip_validation deferrable"
+    " initdeferred fk_matchtype=(s|f) fk_upd_action=(a|r|c|n|d) fk_del_action=(a|r|c|n|d)",
+    "CONSTR_GENERATED": "raw_expr",
+    "CONSTR_IDENTITY": "options generated_when=(a|d)",
+    "CONSTR_NOTNULL": "",
+    "CONSTR_NULL": "",
+    "CONSTR_PRIMARY": _KEY,
+    "CONSTR_UNIQUE": f"{_KEY} nulls_not_distinct",
+}
+
+_RELATIONS: Final = {
+    "ATAlterConstraint": "conname deferrable initdeferred",
+    "AlterSeqStmt": "sequence:RangeVar options missing_ok",
+    "AlterStatsStmt": "defnames stxstattarget missing_ok",
+    "AlterTableCmd": f"subtype name num newowner:RoleSpec def missing_ok {_BEHAVIOR}",
+    "AlterTableStmt": "relation:RangeVar cmds objtype missing_ok",
+    "ClusterStmt": "relation:RangeVar indexname params",
+    "ColumnDef": "colname typeName:TypeName raw_default collClause:CollateClause constraints",
+    "CreateSeqStmt": "sequence:RangeVar options if_not_exists",
+    "CreateStatsStmt": "defnames stat_types exprs relations if_not_exists",
+    "CreateStmt": "relation:RangeVar tableElts inhRelations partbound:PartitionBoundSpec partspec:PartitionSpec"
+    f" ofTypename:TypeName options tablespacename accessMethod if_not_exists oncommit={_ON_COMMIT}",
+    "CreateTableAsStmt": "query into:IntoClause if_not_exists objtype=OBJECT_(TABLE|MATVIEW)",
+    "IndexElem": f"name expr collation opclass opclassopts ordering={_DIRECTION} nulls_ordering={_NULLS}",
+    "IndexStmt": "idxname relation:RangeVar accessMethod indexParams indexIncludingParams options whereClause unique"
+    " nulls_not_distinct concurrent if_not_exists",
+    "LockStmt": "relations mode nowait",
+    "PartitionBoundSpec": "strategy is_default modulus remainder listdatums lowerdatums upperdatums",
+    "PartitionCmd": "name:RangeVar bound:PartitionBoundSpec concurrent",
+    "PartitionElem": "name expr collation opclass",
+    "PartitionSpec": "partParams strategy=PARTITION_STRATEGY_(LIST|RANGE|HASH)",
+    "RefreshMatViewStmt": "relation:RangeVar concurrent skipData",
+    "ReindexStmt": "relation:RangeVar name params kind=REINDEX_OBJECT_(INDEX|TABLE|SCHEMA|SYSTEM|DATABASE)",
+    "ReplicaIdentityStmt": "name identity_type=(d|f|n|i)",
+    "RuleStmt": "relation:RangeVar rulename whereClause instead actions replace"
+    " event=CMD_(SELECT|UPDATE|INSERT|DELETE)",
+    "StatsElem": "name expr",
+    "TableLikeClause": "relation:RangeVar options",
+    "TruncateStmt": f"relations restart_seqs {_BEHAVIOR}",
+    "VacuumRelation": "relation:RangeVar va_cols",
+    "VacuumStmt": "options rels is_vacuumcmd",
+    "ViewStmt": "view:RangeVar aliases query replace options"
+    " withCheckOption=(NO_CHECK_OPTION|LOCAL_CHECK_OPTION|CASCADED_CHECK_OPTION)",
+}
+
+_OTHER_OBJECTS: Final = {
+    "AlterCollationStmt": "collname",
+    "AlterDatabaseSetStmt": "dbname setstmt:VariableSetStmt",
+    "AlterDatabaseStmt": "dbname options",
+    "AlterDomainStmt": "typeName name def missing_ok subtype=(T|N|O|C|X|V)",
+    "AlterEnumStmt": "typeName oldVal newVal newValNeighbor newValIsAfter skipIfNewValExists",
+    "AlterExtensionStmt": "extname options",
+    "AlterFunctionStmt": "objtype func:ObjectWithArgs actions",
+    "AlterObjectSchemaStmt": "objectType relation:RangeVar object newschema missing_ok",
+    "AlterOwnerStmt": "objectType object newowner:RoleSpec",
+    "AlterPublicationStmt": "pubname options pubobjects action=AP_(AddObjects|DropObjects|SetObjects)",
+    "AlterSubscriptionStmt": "subname conninfo publication options kind=ALTER_SUBSCRIPTION_(OPTIONS|CONNECTION"
+    "|SET_PUBLICATION|ADD_PUBLICATION|DROP_PUBLICATION|REFRESH|ENABLED|SKIP)",
+    "AlterTSConfigurationStmt": "cfgname tokentype dicts missing_ok kind=ALTER_TSCONFIG_(ADD_MAPPING"
+    "|ALTER_MAPPING_FOR_TOKEN|REPLACE_DICT|REPLACE_DICT_FOR_TOKEN|DROP_MAPPING)",
+    "AlterTSDictionaryStmt": "dictname options",
+    "CommentStmt": "objtype object comment",
+    "CompositeTypeStmt": "typevar:RangeVar coldeflist",
+    "CreateCastStmt": "sourcetype:TypeName targettype:TypeName func:ObjectWithArgs inout"
+    " context=COERCION_(IMPLICIT|ASSIGNMENT|EXPLICIT)",
+    "CreateDomainStmt": "domainname typeName:TypeName collClause:CollateClause constraints",
+    "CreateEnumStmt": "typeName vals",
+    "CreateExtensionStmt": "extname if_not_exists options",
+    "CreateFunctionStmt": "is_procedure replace funcname parameters returnType:TypeName options sql_body",
+    "CreatePublicationStmt": "pubname options pubobjects for_all_tables",
+    "CreateRangeStmt": "typeName params",
+    "CreateSchemaStmt": "schemaname authrole:RoleSpec schemaElts if_not_exists",
+    "CreateSubscriptionStmt": "subname conninfo publication options",
+    "CreateTrigStmt": "replace isconstraint trigname relation:RangeVar funcname args row timing events columns"
+    " whenClause transitionRels deferrable initdeferred constrrel:RangeVar",
+    "CreatedbStmt": "dbname options",
+    "DefElem": "defnamespace defname arg",
+    "DefineStmt": "kind oldstyle defnames args definition if_not_exists replace",
+    "DropStmt": f"objects removeType missing_ok concurrent {_BEHAVIOR}",
+    "DropSubscriptionStmt": "subname missing_ok",
+    "DropdbStmt": "dbname missing_ok options",
+    "FunctionParameter": "name argType:TypeName defexpr mode=FUNC_PARAM_(IN|OUT|INOUT|VARIADIC|TABLE|DEFAULT)",
+    "ObjectWithArgs": "objname objargs objfuncargs args_unspecified",
+    "PublicationObjSpec": "name pubtable:PublicationTable",
+    "PublicationTable": "relation:RangeVar whereClause columns",
+    "RenameStmt": f"renameType relationType relation:RangeVar object subname newname missing_ok {_BEHAVIOR}",
+    "ReturnStmt": "returnval",
+    "TriggerTransition": "name isNew isTable",
+}
+
+_PRIVILEGES: Final = {
+    "AccessPriv": "priv_name cols",
+    "AlterDefaultPrivilegesStmt": "options action:GrantStmt",
+    "AlterPolicyStmt": "policy_name table:RangeVar roles qual with_check",
+    "AlterRoleSetStmt": "role:RoleSpec database setstmt:VariableSetStmt",
+    "AlterRoleStmt": "role:RoleSpec options action",
+    "CreatePolicyStmt": "policy_name table:RangeVar cmd_name permissive roles qual with_check",
+    "CreateRoleStmt": "role options stmt_type=ROLESTMT_(ROLE|USER|GROUP)",
+    "DropOwnedStmt": f"roles {_BEHAVIOR}",
+    "DropRoleStmt": "roles missing_ok",
+    "GrantRoleStmt": "granted_roles grantee_roles is_grant opt",
+    "GrantStmt": f"is_grant objtype objects privileges grantees grant_option grantor:RoleSpec {_BEHAVIOR}"
+    " targtype=ACL_TARGET_(OBJECT|ALL_IN_SCHEMA|DEFAULTS)",
+    "ReassignOwnedStmt": "roles newrole:RoleSpec",
+    "RoleSpec": "rolename roletype=ROLESPEC_(CSTRING|CURRENT_ROLE|CURRENT_USER|SESSION_USER|PUBLIC)",
+}
+
+_COMMANDS: Final = {
+    "AlterSystemStmt": "setstmt:VariableSetStmt",
+    "CallStmt": "funccall:FuncCall",
+    "CheckPointStmt": "",
+    "ClosePortalStmt": "portalname",
+    "ConstraintsSetStmt": "constraints deferred",
+    "CopyStmt": "relation:RangeVar query attlist is_from is_program filename options whereClause",
+    "DeallocateStmt": "name",
+    "DeclareCursorStmt": "portalname options query",
+    "DiscardStmt": "target=DISCARD_(ALL|PLANS|SEQUENCES|TEMP)",
+    "DoStmt": "args",
+    "ExecuteStmt": "name params",
+    "ExplainStmt": "query options",
+    "FetchStmt": "howMany portalname ismove direction=FETCH_(FORWARD|BACKWARD|ABSOLUTE|RELATIVE)",
+    "ListenStmt": "conditionname",
+    "NotifyStmt": "conditionname payload",
+    "PrepareStmt": "name argtypes query",
+    "TransactionStmt": "options savepoint_name gid chain kind=TRANS_STMT_(BEGIN|START|COMMIT|ROLLBACK|SAVEPOINT"
+    "|RELEASE|ROLLBACK_TO|PREPARE|COMMIT_PREPARED|ROLLBACK_PREPARED)",
+    "UnlistenStmt": "conditionname",
+    "VariableSetStmt": "name args is_local kind=VAR_(SET_VALUE|SET_DEFAULT|SET_CURRENT|SET_MULTI|RESET|RESET_ALL)",
+    "VariableShowStmt": "name relation:RangeVar",
+}
+
+READ: Final = _EXPRESSIONS | _QUERIES | _CONSTRAINTS | _RELATIONS | _OTHER_OBJECTS | _PRIVILEGES | _COMMANDS
+
+IMPLIED: Final = {
+    "ATAlterConstraint": "alterDeferrability is_enforced",
+    "A_ArrayExpr": "list_start list_end",
+    "A_Expr": "rexpr_list_start rexpr_list_end",
+    "AlterTSConfigurationStmt": "override replace",
+    "CONSTR_CHECK": "initially_valid is_enforced",
+    "CONSTR_FOREIGN": "initially_valid is_enforced",
+    "CONSTR_GENERATED": "generated_when=(a) generated_kind=(s)",
+    "CONSTR_NOTNULL": "initially_valid is_enforced",
+    "ColumnDef": "is_local",
+    "DeallocateStmt": "isall",
+    "DefElem": "defaction=DEFELEM_(UNSPEC)",
+    "FuncCall": "funcformat=COERCE_(EXPLICIT_CALL|SQL_SYNTAX)",
+    "NamedArgExpr": "argnumber",
+    "PublicationObjSpec": "pubobjtype=PUBLICATIONOBJ_(TABLE|TABLES_IN_SCHEMA|TABLES_IN_CUR_SCHEMA)",
+    "RangeFunction": "lateral is_rowsfrom",
+    "RowExpr": "row_format=COERCE_(EXPLICIT_CALL|IMPLICIT_CAST)",
+    "TypeName": "typemod",
+    "VariableSetStmt": "jumble_args",
+}
+"""Fields that need no reader: they follow from the others, say what is so anyway, or tell only how it was written."""
+
+REQUIRED: Final = {
+    "ATAlterConstraint": "alterDeferrability",
+    "CONSTR_CHECK": "is_enforced",
+    "CONSTR_FOREIGN": "is_enforced",
+}
+"""Flags that must be set. The tree leaves out a flag that is false, so here it is the absence that says something."""

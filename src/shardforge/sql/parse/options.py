@@ -1,0 +1,43 @@
+"""Lists of options, which the parser gives as DefElem nodes whatever their names are. PURE.
+
+Source: PostgreSQL 15, src/backend/commands/define.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.sql.parse.statements import Node
+
+
+def options_by_name(options: Iterable[Node], known: Collection[str] | None = None) -> dict[str, Any]:
+    """name -> argument node, None for an option without one. Raises: 42601 for one that comes twice, or is not `known`.
+
+    A caller that does not say which are known refuses the others itself.
+    """
+    found: dict[str, Any] = {}
+    for option in options:
+        element = option["DefElem"]
+        name = element["defname"]
+        if name in found:
+            raise QueryError("conflicting or redundant options", "42601")
+        if known is not None and name not in known:
+            raise QueryError(f'option "{name}" not recognized', "42601")
+        found[name] = element.get("arg")
+    return found
+
+
+def flag(name: str, argument: Node | None) -> bool:
+    """The value of an option that is on or off. Raises: 42601."""
+    match argument:
+        case None:
+            return True
+        case {"Boolean": value}:
+            return bool(value.get("boolval"))
+        case {"Integer": value} if value.get("ival", 0) in (0, 1):
+            return bool(value.get("ival"))
+        case {"String": {"sval": word}} if word.lower() in ("true", "on", "false", "off"):
+            return word.lower() in ("true", "on")
+    raise QueryError(f"{name} requires a Boolean value", "42601")

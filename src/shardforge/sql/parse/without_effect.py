@@ -1,0 +1,58 @@
+"""The one list of clauses that are accepted and have no effect, because they cannot change an answer here. PURE.
+
+`docs/sql.md` has a row for each. Dumps and migrations are full of them, so refusing them would help nobody.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+
+class Clause(NamedTuple):
+    """`fields` of the parse tree, which `clauses` lets pass, or `options`, which the statement's own code does.
+
+    A clause has neither if its field is obeyed in other places, or if its statement checks its values.
+    """
+
+    fields: str = ""
+    options: str = ""
+
+
+WITHOUT_EFFECT: Final = {
+    "Storage parameters": Clause(),
+    "TABLESPACE": Clause(
+        "IndexStmt.tableSpace IntoClause.tableSpaceName CONSTR_PRIMARY.indexspace CONSTR_UNIQUE.indexspace"
+        " CONSTR_EXCLUSION.indexspace"
+    ),
+    "Names of constraints": Clause(
+        "CONSTR_NOTNULL.conname CONSTR_NULL.conname CONSTR_DEFAULT.conname CONSTR_IDENTITY.conname"
+        " CONSTR_GENERATED.conname"
+    ),
+    "COLLATE": Clause(),
+    "NO INHERIT": Clause(),
+    "ALTER COLUMN": Clause(),
+    "LIKE": Clause(),
+    "XMLPARSE": Clause(),
+    "CASCADE": Clause("AlterDomainStmt.behavior DropSubscriptionStmt.behavior GrantRoleStmt.behavior"),
+    "GRANTED BY": Clause("GrantRoleStmt.grantor"),
+    "GRANT ON LANGUAGE": Clause(),
+    "CREATE DATABASE": Clause(),
+    "CREATE SUBSCRIPTION": Clause(),
+    "CREATE ROLE": Clause(options="sysid"),
+    "CREATE AGGREGATE": Clause(
+        options="finalfunc_modify combinefunc serialfunc deserialfunc msspace mfinalfunc mfinalfunc_extra"
+        " mfinalfunc_modify minitcond sortop sspace"
+    ),
+    "CREATE OPERATOR": Clause(options="commutator negator restrict join hashes merges sort1 sort2 ltcmp gtcmp"),
+    "COPY": Clause(options="freeze"),
+    "EXPLAIN": Clause(options="verbose buffers timing summary settings wal generic_plan"),
+    "VACUUM, ANALYZE": Clause(
+        options="verbose full freeze disable_page_skipping index_cleanup process_toast truncate parallel"
+    ),
+    "CLUSTER, REINDEX": Clause(options="verbose"),
+}
+
+
+def ignored_options(statement: str) -> frozenset[str]:
+    """The options of a statement that have no effect."""
+    return frozenset(WITHOUT_EFFECT[statement].options.split())

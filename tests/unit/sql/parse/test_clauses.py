@@ -1,0 +1,162 @@
+"""A clause is obeyed or refused, wherever its statement stands."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from shardforge.errors import DatabaseError
+from shardforge.sql.parse import parse
+from shardforge.sql.session.commands import ddl_context
+from shardforge.sql.session.session import Session
+from tests.inprocess import failure, run, run_prepared, run_script, running_node, session_of
+
+SCHEMA = """CREATE TABLE t (a int PRIMARY KEY, b text); CREATE TABLE f (a int CONSTRAINT key REFERENCES t);
+    CREATE UNIQUE INDEX ON t (b); CREATE DOMAIN d AS int; CREATE ROLE ann; CREATE SEQUENCE s;
+    CREATE PROCEDURE p(int) LANGUAGE sql AS 'SELECT 1'"""
+INDENTED = "xmlserialize(DOCUMENT '<a><b/></a>' AS text INDENT)"
+UNSUPPORTED = {
+    "CREATE TABLE n (a int, CHECK (a > 0) NOT ENFORCED)": "NOT ENFORCED",
+    "CREATE TABLE n (a int CHECK (a > 0) NOT ENFORCED)": "NOT ENFORCED",
+    "ALTER TABLE f ADD FOREIGN KEY (a) REFERENCES t NOT ENFORCED": "NOT ENFORCED",
+    "CREATE SCHEMA n CREATE TABLE n (a int, CHECK (a > 0) NOT ENFORCED)": "NOT ENFORCED",
+    "ALTER TABLE f ALTER CONSTRAINT key DEFERRABLE NOT ENFORCED": "ALTER CONSTRAINT ... [NOT] ENFORCED",
+    "ALTER TABLE f ALTER CONSTRAINT key": "this form of ALTER CONSTRAINT",
+    "ALTER TABLE t ADD FOREIGN KEY (a, PERIOD b) REFERENCES t (a, PERIOD b)": "PERIOD in a foreign key",
+    "ALTER TABLE t ADD UNIQUE (a, b WITHOUT OVERLAPS)": "WITHOUT OVERLAPS",
+    "ALTER TABLE t ADD c int NOT NULL NO INHERIT": "NOT NULL NO INHERIT",
+    "ALTER TABLE t ADD NOT NULL b": "NOT NULL as a constraint of its own",
+    "ALTER TABLE t ADD c int GENERATED ALWAYS AS (a)": "a VIRTUAL generated column",
+    "ALTER TABLE t ADD c int GENERATED ALWAYS AS IDENTITY (RESTART 5)": "RESTART WITH for a new sequence",
+    "CREATE SEQUENCE n RESTART 5": "RESTART WITH for a new sequence",
+    "ALTER TABLE t ADD c int OPTIONS (width '1')": "OPTIONS of a column",
+    "ALTER DEFAULT PRIVILEGES GRANT SELECT ON LARGE OBJECTS TO ann": "ALTER DEFAULT PRIVILEGES ON LARGE OBJECTS",
+    "DELETE FROM t RETURNING WITH (OLD AS o) a": "WITH in RETURNING",
+    "MERGE INTO t USING f ON true WHEN MATCHED THEN DELETE RETURNING 1": "MERGE ... RETURNING",
+    "MERGE INTO t USING f ON true WHEN NOT MATCHED BY SOURCE THEN DELETE": "WHEN NOT MATCHED BY SOURCE",
+    "SELECT json_array(SELECT 1)": "SQL/JSON",
+    f"SELECT {INDENTED}": "INDENT in XMLSERIALIZE",
+}
+WRONG = {
+    "CALL p(DISTINCT 1)": "42809",
+    "CALL p(1 ORDER BY 1)": "42809",
+    "CLUSTER (QUICK) t USING t_pkey": "42601",
+    "CREATE INDEX ON t (a) INCLUDE (b DESC)": "42P17",
+    'CREATE INDEX ON t (a) INCLUDE (b COLLATE "C")': "42P17",
+    "CREATE FUNCTION g() RETURNS int LANGUAGE sql STRICT CALLED ON NULL INPUT AS 'SELECT 1'": "42601",
+    "CREATE SEQUENCE n SEQUENCE NAME m": "42601",
+    "CREATE TABLE n (a int UNIQUE NOT DEFERRABLE INITIALLY DEFERRED)": "42601",
+    "CREATE TYPE other.public.n AS (a int)": "0A000",
+    "CREATE VIEW n WITH (other.security_barrier) AS SELECT 1": "22023",
+    "DO 'BEGIN END' 'BEGIN END'": "42601",
+    "DROP ROLE CURRENT_USER": "22023",
+    "EXPLAIN (ANALYZE maybe) SELECT 1": "42601",
+    "GRANT ann (a) TO shardforge": "0LP01",
+    "ALTER DEFAULT PRIVILEGES GRANT SELECT (a) ON TABLES TO ann": "0LP01",
+    'INSERT INTO t VALUES (1) ON CONFLICT (b COLLATE "POSIX") DO NOTHING': "42P10",
+    "INSERT INTO t VALUES (1) ON CONFLICT (b text_pattern_ops) DO NOTHING": "42P10",
+    """SELECT * FROM json_to_record('{}') r (a int COLLATE "C")""": "42804",
+}
+FUNCTION = "CREATE FUNCTION g() RETURNS text"
+PLACES = [
+    "SELECT 1; SELECT {}",
+    "PREPARE q AS SELECT {}",
+    "EXPLAIN SELECT {}",
+    "COPY (SELECT {}) TO STDOUT",
+    "CREATE VIEW v AS SELECT {}",
+    "ALTER TABLE t ALTER b SET DEFAULT {}",
+    "CREATE POLICY own ON t USING (b = {})",
+    "CREATE RULE r AS ON INSERT TO f DO SELECT {}",
+    "INSERT INTO t VALUES " + ", ".join(f"({n}, 'text')" for n in range(2000)) + " RETURNING {}",
+    FUNCTION + " RETURN {}",
+    FUNCTION + " LANGUAGE sql AS $$SELECT {}$$",
+    "SET check_function_bodies = off; " + FUNCTION + " LANGUAGE sql AS $$SELECT {}$$; SELECT g()",
+    "SET check_function_bodies = off; " + FUNCTION + " LANGUAGE sql AS $$TABLE t; SELECT {}$$; SELECT g()",
+    FUNCTION + " LANGUAGE plpgsql AS $$BEGIN RETURN {}; END$$; SELECT g()",
+    "DO $$BEGIN PERFORM {}; END$$",
+    "DO $$BEGIN CALL p(length({})); END$$",
+    "DO $$BEGIN EXECUTE $text$SELECT {}$text$; END$$",
+    "DO $$DECLARE c CURSOR FOR SELECT {}; BEGIN OPEN c; END$$",
+]
+
+
+@asynccontextmanager
+async def session_with_schema() -> AsyncIterator[Session]:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(session, SCHEMA)
+        yield session
+
+
+async def test_clauses_that_are_not_supported_are_refused_by_name() -> None:
+    async with session_with_schema() as session:
+        for text, words in UNSUPPORTED.items():
+            error = await failure(session, text)
+            assert (error.sqlstate, error.message) == ("0A000", f"{words} is not supported"), text
+
+
+async def test_clauses_that_postgresql_refuses_are_refused() -> None:
+    async with session_with_schema() as session:
+        assert {text: (await failure(session, text)).sqlstate for text in WRONG} == WRONG
+
+
+async def test_a_clause_is_refused_wherever_it_stands() -> None:
+    async with session_with_schema() as session:
+        for place in PLACES:
+            with pytest.raises(DatabaseError, match="INDENT in XMLSERIALIZE"):
+                await run_script(session, place.replace("{}", INDENTED))
+            await session.fail()
+
+
+async def test_a_routine_may_have_such_a_clause_in_a_branch_that_is_not_taken() -> None:
+    async with session_with_schema() as session:
+        body = f"BEGIN IF false THEN RETURN {INDENTED}; END IF; RETURN 'other'; END"
+        await run(session, f"{FUNCTION} LANGUAGE plpgsql AS $${body}$$")
+        assert await run(session, "SELECT g()") == [("other",)]
+
+
+async def test_definitions_that_were_stored_unchecked_are_still_read() -> None:
+    async with session_with_schema() as session:
+        for statement in parse(f"CREATE VIEW v AS SELECT {INDENTED}; CREATE MATERIALIZED VIEW m AS SELECT {INDENTED}"):
+            await run_prepared(session, session.prepare_parsed(statement))
+            await session.finish_implicit()
+        await run(session, "REFRESH MATERIALIZED VIEW m")
+        assert await run(session, "TABLE v UNION ALL TABLE m") == [("<a><b/></a>",)] * 2
+
+
+async def test_a_column_definition_list_gives_its_collations() -> None:
+    async with session_with_schema() as session:
+        await run_script(
+            session,
+            """CREATE COLLATION german (provider = icu, locale = 'de'); CREATE VIEW v AS SELECT a FROM
+            json_to_recordset('[{"a": "Z"}, {"a": "a"}]') r (a text COLLATE german) ORDER BY a;
+            ALTER COLLATION german RENAME TO deutsch""",
+        )
+        assert await run(session, "TABLE v") == [("a",), ("Z",)]
+        assert "r(a text COLLATE deutsch)" in (await run(session, "SELECT pg_get_viewdef('v')"))[0][0]
+
+
+async def test_a_collation_or_a_class_chooses_among_the_indexes_of_on_conflict() -> None:
+    async with session_with_schema() as session:
+        await run_script(
+            session,
+            """CREATE COLLATION blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+            CREATE UNIQUE INDEX ON t (b COLLATE blind); INSERT INTO t VALUES (1, 'Ann')""",
+        )
+        insert = "INSERT INTO t VALUES (2, '{}') ON CONFLICT (b {}) DO NOTHING RETURNING a"
+        assert await run(session, insert.format("ANN", "COLLATE blind")) == []
+        assert await run(session, insert.format("Ann", 'COLLATE "default" varchar_ops')) == []
+        assert (await failure(session, insert.format("ANN", 'COLLATE "default"'))).sqlstate == "23505"
+
+
+async def test_force_is_refused_where_it_would_have_to_end_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ddl_context, "ENDING_SECONDS", 0.0)
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE DATABASE other")
+        user = session_of(node, database="other")
+        assert (await failure(session, "DROP DATABASE other (FORCE)")).sqlstate == "0A000"
+        await user.close()
+        await run(session, "DROP DATABASE other (FORCE)")
