@@ -13,9 +13,15 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs, but reaches no majority of its cluster."
+          summary: "{{ $labels.instance }} runs, but reaches no majority of its cluster, or is excluded."
+      - alert: ShardForgeLinkCut
+        expr: shardforge_link_cut == 1
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.source }} of {{ $labels.job }} does not reach node {{ $labels.target }}, though both run."
       - alert: ShardForgeUnavailable
-        expr: max by (job) (shardforge_unavailable_shards) > 0 or max by (job) (shardforge_ready) == 0
+        expr: max by (job) (shardforge_unavailable_shards unless shardforge_excluded == 1) > 0 or max by (job) (shardforge_ready) == 0
         for: 30s
         labels: {severity: critical}
         annotations:

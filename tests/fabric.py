@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 
 from shardforge.errors import NetworkError
@@ -47,6 +48,7 @@ class LocalNetwork:
         self._node = node
         self._take: Callable[[NodeId, bytes], None] = lambda _sender, _frame: None
         self._answer: dict[str, CallHandler] = {}
+        self._reached: Counter[NodeId] = Counter()
 
     def set_address(self, node: NodeId, address: str) -> None:
         """Nodes are found by their ids."""
@@ -85,6 +87,7 @@ class LocalNetwork:
         to = self._fabric.reach(self._node, node)
         if to is None:
             raise NetworkError(f"node {node} cannot be reached", "08006")
+        self._reached[node] += 1
         if method not in to._answer:
             raise NetworkError(f"node {node} does not know {method}", "57P03")
         answer = to._answer[method](self._node, body)
@@ -98,6 +101,10 @@ class LocalNetwork:
             return answering.result()
         finally:
             answering.cancel()
+
+    def progress(self, node: NodeId) -> int:
+        """The calls that have reached a node."""
+        return self._reached[node]
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Who takes frames."""

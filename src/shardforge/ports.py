@@ -95,6 +95,10 @@ class Network(Protocol):
         """
         ...
 
+    def progress(self, node: NodeId) -> int:
+        """A number that grows when an answer comes from a node, however late, and while a long call or answer moves."""
+        ...
+
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Set the handler for the frames that arrive."""
         ...

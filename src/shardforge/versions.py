@@ -21,7 +21,7 @@ class ClusterVersion(IntEnum):
 
     V0_3 = 3
     V0_4 = 4
-    """The controller sends the address book only to nodes that lack it."""
+    """The controller sends the address book only to nodes that lack it. Nodes probe their links."""
 
     @property
     def label(self) -> str:

@@ -32,10 +32,10 @@ async def ddl_waits_for_a_writer_of_another_node(cluster):
 
 async def ddl_waits_for_a_living_process_that_it_cannot_reach(cluster):
     _, two, three = await clients_with_table(cluster)
-    cluster.cut(2, 3)
+    held = cluster.hold(REQUEST, sender=2, to=3, count=None)
     index = await waiting(two.start(UNIQUE), 6)
     await three.run(DUPLICATE)
-    cluster.heal()
+    held.drop()
     assert await index == "23505"
 
 

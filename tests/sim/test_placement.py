@@ -56,7 +56,7 @@ def events(cluster: Cluster, words: str) -> list[str]:
 
 def test_idle_shards_are_spread_within_seconds_and_every_node_shows_them() -> None:
     async def scene(cluster: Cluster) -> None:
-        await asyncio.sleep(12)
+        await asyncio.sleep(4)  # later a replica may move for its bytes, and take a leadership with it
         shown = [await (await cluster.session(node)).rows("SHOW SHARDS") for node in (1, 6)]
         assert [row[:6] for row in shown[0]] == [row[:6] for row in shown[1]]
         assert Counter(row[4] for row in shown[0][:-1]) == dict.fromkeys(range(1, 7), 1)

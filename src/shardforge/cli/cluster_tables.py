@@ -24,6 +24,8 @@ def summary(found: dict[str, Any]) -> Table:
     table.add_row("controller", "nobody: read only" if serving is None else f"node {serving}")
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
     table.add_row("unavailable shards", str(found["unavailable_shards"]))
+    for link in found.get("cut_links", ()):
+        table.add_row(f"link from {link['source']} to {link['target']}", link["state"])
     for node in found["nodes"]:
         if node.get("disk") in ("low", "full"):
             free = f"{node['disk_free_bytes'] / 1e6:.0f} of {node['disk_bytes'] / 1e6:.0f} MB free"
@@ -46,7 +48,7 @@ def nodes(found: dict[str, Any]) -> Table:
             str(node["id"]) if machine == node["id"] else f"└ {node['id']}",
             node["address"],
             node["version"] or "-",
-            node["state"],
+            "excluded" if node.get("excluded") else node["state"],
             "observer" if node.get("observer") else "voter",
             _yes(node["alive"]),
             _yes(node["serving"]),

@@ -23,7 +23,7 @@ from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.node import DRAIN_SECONDS, Node
-from shardforge.server.handover import Intake, Links
+from shardforge.server.handover import NO_ROOM, Intake, Links
 from shardforge.server.siblings import Siblings
 from shardforge.storage.process_folders import is_foreign, number_of, retire
 
@@ -110,7 +110,7 @@ class Child:
         self._node = node
         self._server = node.server
         self._line = line
-        self._links = Links(node.server.client_count)
+        self._links = Links(self._clients)
         self._intake: Intake | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -129,6 +129,9 @@ class Child:
         """Have the cluster move this node's replicas away and dismiss it."""
         self._begin(self._leave())
 
+    def _clients(self) -> int:
+        return NO_ROOM if self._node.sessions.refusal() else self._server.client_count()
+
     def _begin(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work, name="machine")
         self._tasks.add(task)
@@ -139,7 +142,7 @@ class Child:
         assert listener is not None, "started"
         link.set_inheritable(False)
         if self._node.machine is not None:
-            self._intake = Intake(link, listener.take, self._server.client_count)
+            self._intake = Intake(link, listener.take, self._clients)
         else:
             listener.hand_on = self._links.hand_on
             self._links.add(link)

@@ -4,6 +4,7 @@ The controller (`node.controller`) calls these functions once a round with what 
 their answers.
 
     members, liveness    who belongs, and who answers
+    links, exclusion     which links are cut, and which nodes serve meanwhile
     health               which replicas are damaged, stopped or behind
     placement            where the replicas of one shard belong
     rebalance, leaders   which moves make nodes more equal; byhand: the moves that an operator asks for

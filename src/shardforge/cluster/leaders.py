@@ -4,6 +4,7 @@ A leader that is to lose its vote hands over first, to a voter that stays and an
 led by the controller. A shard goes to its user if that is less busy than its leader. The others are spread by weight
 (`work.py`), between nodes that differ by more than the band, if that brings them nearer to each other by more than the
 weight that moves. Where the two nodes share no shard, a chain of nodes between them passes one on each.
+A leader that was not heard lately is left alone: the controller may have stalled, or else Raft elects another.
 The meta shard's leader is the controller; it is changed only when it must not vote any more.
 PURE. Source: augmenting paths, as in bipartite matching.
 """
@@ -49,7 +50,7 @@ def transfers_of(
     wanted: dict[NodeId, Transfer] = {}  # one for each node, which is busier afterwards
     for shard in sorted(shards, key=lambda shard: (-shard.load, shard.id)):
         leader, goal = shard.leader, goals.get(shard.id)
-        if leader is None:
+        if leader is None or leader not in view.sight.alive or leader in view.excluded:
             continue
         able = sorted((view.ready if goal is None else view.ready & goal.voters).intersection(shard.members.voters))
         heirs = [node for node in able if node != leader and node not in shard.shunned]

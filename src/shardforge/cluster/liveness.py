@@ -9,6 +9,7 @@ PURE: the caller tells the time. Source: the failure detector of Raft's check-qu
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import inf
 from typing import NamedTuple
 
 from shardforge.ids import NodeId
@@ -27,6 +28,7 @@ class Liveness:
 
     def __init__(self, own: NodeId, now: float, *, silent_after: float, down_after: float) -> None:
         self.heard_at: dict[NodeId, float] = {}
+        self._heard_of_at: dict[NodeId, float] = {}
         self._own = own
         self._listening_since = now
         self._listened_at = now
@@ -46,6 +48,7 @@ class Liveness:
     def forget(self, node: NodeId) -> None:
         """The node is no member any more."""
         self.heard_at.pop(node, None)
+        self._heard_of_at.pop(node, None)
 
     def silence(self, node: NodeId, now: float) -> float:
         """The seconds for which this process has listened to the node in vain."""
@@ -53,14 +56,21 @@ class Liveness:
             return 0.0
         return now - max(self.heard_at.get(node, self._listening_since), self._listening_since)
 
+    def hear_of(self, nodes: Iterable[NodeId], now: float) -> None:
+        """Others say that these nodes run. They may be silent behind a cut link, but they are not down."""
+        self._heard_of_at.update(dict.fromkeys(nodes, now))
+
     def sight(self, nodes: Iterable[NodeId], now: float) -> Sight:
         """How these nodes are now."""
         silences = {node: self.silence(node, now) for node in nodes}
         return Sight(
             frozenset(node for node in silences if self._alive(node, now)),
             frozenset(node for node, seconds in silences.items() if seconds > self._silent_after),
-            frozenset(node for node, seconds in silences.items() if seconds > self.down_after),
+            frozenset(node for node, seconds in silences.items() if self._down(node, seconds, now)),
         )
+
+    def _down(self, node: NodeId, silence: float, now: float) -> bool:
+        return min(silence, now - self._heard_of_at.get(node, -inf)) > self.down_after
 
     def _alive(self, node: NodeId, now: float) -> bool:
         heard = now if node == self._own else self.heard_at.get(node)

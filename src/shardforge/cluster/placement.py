@@ -90,8 +90,12 @@ class View:
         factor: int,
         full: Collection[NodeId] = frozenset(),
         use: Mapping[NodeId, ProcessUse] | None = None,
+        excluded: Collection[NodeId] = frozenset(),
     ) -> None:
-        """`full`: nodes whose disks are: they get nothing more, and lead nothing that another can lead."""
+        """`full`: nodes whose disks are: they get nothing more, and lead nothing that another can lead.
+
+        `excluded`: nodes behind cut links. They get nothing either, and hand over their shards by themselves.
+        """
         known = present(members)
         active = [member for member in known if member.state == ACTIVE]
         self.known = frozenset(member.id for member in known)
@@ -105,7 +109,8 @@ class View:
         """The nodes on which voters belong."""
         self._firsts = self.able.difference(self._further)
         self.up = self.able - sight.down
-        self.ready = (self.able & sight.alive) - frozenset(full)
+        self.excluded = frozenset(excluded)
+        self.ready = (self.able & sight.alive) - frozenset(full) - self.excluded
         """The nodes that a replica may be moved to."""
         self.observers = frozenset(member.id for member in active if member.observer)
         self.places = _Places(active)

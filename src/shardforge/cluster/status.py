@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from shardforge.cluster.links import Link, in_words
 from shardforge.cluster.members import ACTIVE, Member, machine_count, odd
 from shardforge.ids import NodeId, ShardId
 from shardforge.keys import without_values
@@ -21,6 +22,8 @@ from shardforge.versions import NEWEST, ClusterVersion
 HEALTHY = "healthy"
 DEGRADED = "degraded"
 UNAVAILABLE = "unavailable"
+CUTS_NAMED = 6
+"""The summary names so many links at most. Between two machines of many processes there are hundreds."""
 
 
 class ShardStatus(NamedTuple):
@@ -55,6 +58,8 @@ class NodeStatus(NamedTuple):
     repaired: Sequence[str] = ()
     """Damage on its disk that cost nothing."""
     holds_version: bool = False
+    excluded: bool = False
+    """Whether it must not serve, because of a cut link."""
 
 
 class Known(NamedTuple):
@@ -82,8 +87,10 @@ def document(
     events: Sequence[Mapping[str, Any]],
     machines_ever: int = 0,
     version: ClusterVersion = NEWEST,
+    links: Mapping[Link, bool] | None = None,
 ) -> dict[str, Any]:
-    """The whole document."""
+    """The whole document. `links`: see `Connectivity.faults`."""
+    links = links or {}
     alive = {figures.member.id for figures in nodes if figures.alive}
     staying = machine_count(figures.member for figures in nodes if figures.member.state == ACTIVE)
     wanted = copies_wanted(factor, staying, machines_ever)
@@ -100,9 +107,10 @@ def document(
         "shards": described,
         "under_replicated_shards": sum(not shard["replicated"] for shard in described),
         "unavailable_shards": sum(not shard["available"] for shard in described),
+        "cut_links": [{**link._asdict(), "state": "cut" if cut else "probation"} for link, cut in links.items()],
         "events": list(events),
     }
-    health, summary = _verdict(found, staying)
+    health, summary = _verdict(found, staying, in_words(links))
     return found | {"health": health, "summary": summary}
 
 
@@ -111,12 +119,14 @@ def copies_wanted(factor: int, machines: int, machines_ever: int) -> int:
     return odd(min(factor, max(machines, machines_ever)))
 
 
-def _verdict(found: Mapping[str, Any], machines: int) -> tuple[str, str]:
+def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tuple[str, str]:
     """The cluster's health in one word, and in one sentence."""
     nodes, shards, wanted = found["nodes"], len(found["shards"]), found["copies_wanted"]
+    faults = [*cuts[:CUTS_NAMED], *([f"so are {len(cuts) - CUTS_NAMED} more"] if cuts[CUTS_NAMED:] else [])]
+    if excluded := [node["id"] for node in nodes if node["excluded"]]:
+        faults.append(f"{_named(excluded)} {'serves' if len(excluded) == 1 else 'serve'} no clients")
     if found["read_only"]:
-        return UNAVAILABLE, "The cluster is unavailable: this node reaches no majority."
-    faults = []
+        return UNAVAILABLE, f"The cluster is unavailable: {', and '.join(['this node reaches no majority', *faults])}."
     if silent := [node["id"] for node in nodes if not node["alive"]]:
         faults.append(f"{_named(silent)} {'does' if len(silent) == 1 else 'do'} not answer")
     if full := [node["id"] for node in nodes if node["alive"] and node["disk"] == "full"]:
@@ -147,6 +157,7 @@ def _node(figures: NodeStatus) -> dict[str, Any]:
         "state": member.state,
         "alive": figures.alive,
         "serving": figures.serving,
+        "excluded": figures.excluded,
         "observer": member.observer,
         "version": release_of(member.version),
         "holds_version": figures.holds_version,

@@ -204,7 +204,9 @@ class Operations:
         else:
             shards = [self._shard_status(replica) for replica in host.replicas]
         led = Counter(shard.leader for shard in shards)
+        watch = self._peering.link_watch
         nodes = [self._node_status(member, controller, serving, led[member.id]) for member in members]
+        nodes = [node._replace(excluded=node.member.id in watch.verdict.excluded) for node in nodes]
         return document(
             self._identity.cluster_name,
             self._identity.cluster_id,
@@ -215,6 +217,7 @@ class Operations:
             [] if controller is None else list(controller.events),
             self._peering.book.machines_ever,
             self._peering.gate.version,
+            watch.links.faults(),
         )
 
     def _shard_status(self, replica: Replica) -> ShardStatus:

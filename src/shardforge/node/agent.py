@@ -17,6 +17,7 @@ from shardforge import __version__
 from shardforge.config.live import LiveConfig
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
+from shardforge.node.link_watch import LinkWatch
 from shardforge.node.meter import Meter
 from shardforge.node.reports import (
     AddressBook,
@@ -96,8 +97,9 @@ class NodeAgent:
             nodes = [(NodeId(node), address) for node, address in zip(known.members, known.addresses, strict=False)]
             observers = [NodeId(node) for node in known.observers]
             self.learn(AddressBook(0, NodeId(0), nodes, observers))
-        self.calls = Calls(host.node, network, self.leading_node)
+        self.calls = Calls(host.node, host.detours, self.leading_node)
         """How this node asks others, and itself."""
+        self.link_watch = LinkWatch(services, lambda: self.book.observers)
         self.calls.answer(REPORT, self._on_report)
         self.calls.answer(REPORT_WITH_BOOK, self._on_report_with_book)
         self.calls.answer(CREATE, self._on_create)

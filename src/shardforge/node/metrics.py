@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import TimeoutError as TookTooLong
 from typing import Protocol
 
+from shardforge.cluster.links import Link
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.admin import Operations
 from shardforge.node.agent import NodeAgent
@@ -169,7 +170,14 @@ class NodeMetrics:
         }
 
     def _peers(self) -> MetricValues:
+        here, watch = self._host.node, self._peering.link_watch
+        faults = watch.links.faults()
+        cuts: dict[tuple[str, ...], float] = {
+            (str(here), str(node)): Link(here, node) in faults for node, _ in self._peering.book.nodes if node != here
+        }
         return {
+            "link_cut": Labelled(("source", "target"), cuts),
+            "excluded": int(watch.excluded),
             "peer_frames_sent_total": self._traffic.frames_sent,
             "peer_frames_received_total": self._traffic.frames_received,
             "peer_frames_dropped_total": self._traffic.frames_dropped,

@@ -1,6 +1,7 @@
 """The life of a node among the others: it joins, serves its clients, and joins again when it was declared dead.
 
 While it leads the meta shard, it also looks after the cluster. Sessions do not notice who does that.
+While it is excluded because of a cut link, it has no term.
 
 Invariant: every term that was begun is ended, once, whoever is cancelled meanwhile. Its sessions end with it.
 """
@@ -10,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Protocol
 
@@ -51,6 +52,10 @@ class Sessions(Protocol):
 
     def serve(self, instance: Instance) -> None:
         """Let the sessions of a term begin."""
+        ...
+
+    def refuse_by(self, refusal: Callable[[], str]) -> None:
+        """Refuse new clients at once whenever `refusal` gives a reason."""
         ...
 
     async def end_term(self, reason: TransactionError) -> None:
@@ -113,7 +118,9 @@ class TermRunner:
         self._live = live
         self._host = services.host
         self._peering = peering
+        self._links = peering.link_watch
         self._sessions = sessions
+        sessions.refuse_by(self._links.refusal)
         self._clock = clock
         self._blocking = blocking
         self._settings = settings
@@ -134,6 +141,7 @@ class TermRunner:
     def start(self) -> None:
         """Begin to lead shards, and to join. The host has been started."""
         self.services.start()
+        self._links.start()
         self.following.start()
         self._task = asyncio.create_task(self._run(), name="terms")
 
@@ -147,13 +155,16 @@ class TermRunner:
 
     async def _run(self) -> None:
         while True:
+            await self._wait_while_excluded()
             try:
-                self.term = term = await self._begin()
+                term = await self._begin_unless_excluded()
             except Exception as error:  # whatever it is: a node that gave up would still lead its shards
                 log.error("could not begin to serve: %s", error, exc_info=not isinstance(error, DatabaseError))
                 self._attempted(error)
                 self._host.resign_where_damaged()
                 await self._clock.sleep(RETRY_SECONDS)
+                continue
+            if term is None:
                 continue
             log.info("this node has joined the others, and serves")
             term.store.while_controller(partial(self._control, term.store))
@@ -161,6 +172,31 @@ class TermRunner:
             self._sessions.serve(term.instance)
             self._attempted(None)
             await self._end(await self._watch(term.store))
+
+    async def _wait_while_excluded(self) -> None:
+        while self._links.excluded:
+            self._links.note_end(self.services.oracle.roster.start_at(self._host.node))
+            self.following.stand_by()  # in case it loses its other links too
+            await self._links.changed.wait(LOOK_SECONDS)
+        self._links.note_end(0)
+
+    async def _begin_unless_excluded(self) -> ServingTerm | None:
+        """A new process calls all others, so behind a cut it would never be ready."""
+
+        async def begin() -> None:
+            self.term = await self._begin()
+
+        beginning = asyncio.create_task(begin(), name="beginning of term")
+        beginning.add_done_callback(self._links.changed.send)
+        try:
+            while not (beginning.done() or self._links.excluded):
+                await self._links.changed.wait()
+        finally:
+            beginning.cancel()
+            await asyncio.gather(beginning, return_exceptions=True)
+        if not beginning.cancelled():
+            beginning.result()
+        return self.term
 
     def _attempted(self, failure: Exception | None) -> None:
         if not self._first.done():
@@ -170,6 +206,10 @@ class TermRunner:
         """Return why the term is over. Meanwhile this node stands by whenever it has no lease."""
         membership, looks = store.membership, 0
         while not membership.ended.done():
+            if self._links.excluded:
+                membership.give_up_lease()
+                self._links.note_end(membership.start)
+                return self._links.refusal() or "this node is excluded from the cluster"
             looks = 0 if membership.held() else looks + 1
             if not looks:
                 await self.following.end_standby()
@@ -245,5 +285,6 @@ class TermRunner:
     async def stop(self) -> None:
         """End the term for good, and lead no more."""
         await self._leave()
+        await self._links.stop()
         await self.following.stop()
         await self.services.stop()

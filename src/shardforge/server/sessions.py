@@ -102,6 +102,8 @@ class Sessions:
         self.instance: Instance | None = None
         """The instance that sessions run on; None while this node does not serve."""
         self.following: FollowerSessions | None = None
+        self.refusal: Callable[[], str] = lambda: ""
+        """Says why this node will not serve soon, if it knows that."""
         self.cancel_elsewhere: Callable[[int, bytes], None] = lambda process_id, secret: None
         """Passes a cancel request on to the node that has the session."""
         self.clock = clock
@@ -131,6 +133,10 @@ class Sessions:
         if served is not None:
             served.set_result(None)
 
+    def refuse_by(self, refusal: Callable[[], str]) -> None:
+        """Refuse new clients at once whenever `refusal` gives a reason."""
+        self.refusal = refusal
+
     def _attach(self, instance: Instance) -> None:
         instance.interrupt_session = self.interrupt_session
         instance.neighbours = lambda: self.instances
@@ -159,6 +165,9 @@ class Sessions:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.serving_seconds
         while True:
+            reason = self.refusal()
+            if reason:
+                raise ConsensusError(reason, hint="Connect to another node.")
             standby = self.following.standby if self.following is not None and self.following.cut_off else None
             instance = self.instance if self.serves else standby
             if instance is not None:

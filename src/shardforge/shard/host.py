@@ -19,6 +19,7 @@ from shardforge.ports import Blocking, Clock, Network
 from shardforge.shard.consensus import FIRST
 from shardforge.shard.counters import SnapshotCounters
 from shardforge.shard.descriptor import ShardDescriptor, tiles
+from shardforge.shard.detours import Detours
 from shardforge.shard.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.machine import Opened
 from shardforge.shard.peers import Outbox, decode_frame
@@ -74,6 +75,7 @@ class Host:
     ) -> None:
         self.node = node
         self.gate = VersionGate()
+        self.detours = network = Detours(node, network)
         self.counters = LogCounters()
         self.snapshots = SnapshotCounters()
         self.lost: dict[ShardId, DamageError] = {}

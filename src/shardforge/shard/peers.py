@@ -73,6 +73,10 @@ class NoPeers:
         """NetworkError 08006."""
         return refused(NetworkError(f"node {node} cannot be reached: this node has no peers", "08006"))
 
+    def progress(self, node: NodeId) -> int:
+        """Always 0: no answer will arrive."""
+        return 0
+
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Ignore the handler: no frame will arrive."""
 

@@ -49,6 +49,7 @@ class ShardServices:
     ) -> None:
         self.host = host
         self.network = network
+        self.nodes = nodes
         self.clock = clock
         self.blocking = blocking
         self.claimant: Claimant | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
@@ -83,6 +84,7 @@ class SimNetwork:
         self._answering: dict[int, tuple[asyncio.Future[bytes], _Call]] = {}
         """Answers to others that have yet to come, in the order of their calls."""
         self._calls = 0
+        self._answers: Counter[NodeId] = Counter()
         self._waiting: list[Callable[[], None]] = []
         """The deliveries that arrived while the node was paused."""
         world.networks[node] = self
@@ -110,6 +112,10 @@ class SimNetwork:
         """Speak to it no more."""
         self._known.discard(node)
 
+    def progress(self, node: NodeId) -> int:
+        """The answers that have come from a node."""
+        return self._answers[node]
+
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Set the handler for frames."""
         self._take = handler
@@ -119,7 +125,7 @@ class SimNetwork:
         self._lose = handler
 
     def _broken(self, node: NodeId) -> None:
-        if not self._closed and (node, self._node) not in self._world.cut:
+        if not self._closed and (node, self._node) not in self._world.cut | self._world.blocked:
             self._when_awake(partial(self._lose, node))
 
     def serve(self, method: str, handler: CallHandler) -> None:
@@ -147,7 +153,7 @@ class SimNetwork:
 
     def _deliver(self, node: NodeId, frame: bytes) -> None:
         to = self._reached(node)
-        if to is not None:
+        if to is not None and (self._node, node) not in self._world.blocked:
             to._when_awake(partial(to._receive, self._node, frame))
 
     def _receive(self, sender: NodeId, frame: bytes) -> None:
@@ -193,7 +199,7 @@ class SimNetwork:
 
     def _ask(self, call: _Call, to: SimNetwork | None) -> None:
         """A call may outlive its caller, but its connection ends with the process that was called."""
-        if to is not None and self._reached(call.to) is to:
+        if to is not None and self._reached(call.to) is to and (self._node, call.to) not in self._world.blocked:
             to._when_awake(partial(to._answer, call))
         else:
             self._miss(call, self._node, call.to)
@@ -201,7 +207,7 @@ class SimNetwork:
     def _miss(self, call: _Call, sender: NodeId, to: NodeId) -> None:
         """A call or its answer is lost, and the caller learns of it as soon as TCP would."""
         world = self._world
-        if (sender, to) in world.cut:
+        if (sender, to) in world.cut or (call.asker._node, call.to) in world.blocked:
             seconds = SILENCE_SECONDS
         else:
             seconds = world.random.uniform(0, BREAK_SECONDS_MAX) if world.weather.loss else world.delay()
@@ -241,6 +247,10 @@ class SimNetwork:
     def _hand_over(self, call: _Call, outcome: bytes | BaseException) -> None:
         asker = call.asker
         if not self._closed and self._reached(asker._node) is asker:
-            asker._when_awake(partial(call.settle, outcome))
+            asker._when_awake(partial(asker._take_answer, call, outcome))
         else:
             self._miss(call, self._node, asker._node)
+
+    def _take_answer(self, call: _Call, outcome: bytes | BaseException) -> None:
+        self._answers[call.to] += 1
+        call.settle(outcome)

@@ -6,7 +6,7 @@ One of the latter that ends is cancelled, whatever it was doing: its client is t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from shardforge.errors import TransactionError
@@ -44,6 +44,10 @@ class SimSessions:
     def serve(self, instance: Instance) -> None:
         """Let the sessions of a term begin."""
         self.connected.serve(instance)
+
+    def refuse_by(self, refusal: Callable[[], str]) -> None:
+        """Refuse new connections whenever `refusal` gives a reason."""
+        self.connected.refuse_by(refusal)
 
     async def end_term(self, reason: TransactionError) -> None:
         """End the sessions of the term."""

@@ -55,6 +55,8 @@ class World:
         """Sees every message before that, and changes nothing."""
         self.cut: set[tuple[NodeId, NodeId]] = set()
         """(from, to): what is lost on its way."""
+        self.blocked: set[tuple[NodeId, NodeId]] = set()
+        """(from, to): no connection can be made. Frames and calls are lost, but the other side's calls are answered."""
         self.avoided: set[NodeId] = set()
         """Nodes at which clients begin nothing."""
         self.listeners: list[Callable[[], Any]] = []

@@ -76,6 +76,7 @@ class Membership:
         self._snapshots = snapshots
         self._now_ns = services.clock.monotonic_ns
         self._until_ns = asked_ns + LEASE_NS
+        self._renews = True
         self._handlers: dict[str, Callable[[int, Any], Awaitable[Any]]] = {}
         self._changed = Signal()
         self._tasks = Tasks()
@@ -124,6 +125,10 @@ class Membership:
         """Whether nobody can have declared this process dead."""
         return self._now_ns() < self._until_ns
 
+    def give_up_lease(self) -> None:
+        """Hold the lease no more, for good. From now on this process may be declared dead at any moment."""
+        self._renews, self._until_ns = False, min(self._until_ns, self._now_ns())
+
     @property
     def lapsed_seconds(self) -> float:
         """For how long the lease has not been held."""
@@ -140,7 +145,7 @@ class Membership:
         """Renew the lease, and learn the horizon. Raises 57P03."""
         oracle, asked_ns = self._oracle, self._now_ns()
         oldest = min(self._snapshots.oldest(oracle.last), oracle.awaited_from)
-        if await oracle.ask(Renew(oracle.roster.version, self.start, oldest)) and self.alive:
+        if await oracle.ask(Renew(oracle.roster.version, self.start, oldest)) and self.alive and self._renews:
             self._until_ns = max(self._until_ns, asked_ns + LEASE_NS)
             self._changed.send()
 

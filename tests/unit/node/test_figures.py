@@ -94,6 +94,19 @@ async def test_without_a_majority_a_node_reads_only(three: Three):
 
 
 @given_by(on_three)
+async def test_metrics_and_status_name_a_cut_link(three: Three, *, monkeypatch):
+    monkeypatch.setattr("shardforge.node.link_watch.ROUND_SECONDS", 0.05)
+    await three.serving()
+    three.fabric.cut.add((NodeId(2), NodeId(3)))
+    await until(lambda: three.nodes[2].metrics()["link_cut"].samples == {("2", "1"): 0, ("2", "3"): 1})
+    await until(lambda: all(node.peering.link_watch.verdict.excluded for node in three.nodes.values()))
+    assert sum(node.metrics()["excluded"] for node in three.nodes.values()) == 1
+    status = await three.nodes[1].operations.status()
+    assert status["cut_links"] == [{"source": 2, "target": 3, "state": "cut"}]
+    assert "the link from node 2 to node 3 is cut" in status["summary"]
+
+
+@given_by(on_three)
 async def test_a_snapshot_is_counted_at_both_ends(three: Three):
     serving = await three.serving()
     await until(lambda: serving.controller is not None)

@@ -20,7 +20,7 @@ from shardforge.config import MIB, Config, ConfigError, load
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
 from shardforge.resources import core_count
-from shardforge.server.handover import Intake, Links, Share
+from shardforge.server.handover import NO_ROOM, Intake, Links, Share
 from shardforge.server.listener import Callers, Listener, is_clients
 from shardforge.server.siblings import Siblings
 from shardforge.storage import process_folders
@@ -241,6 +241,15 @@ async def test_a_client_goes_to_the_process_with_the_fewest(loop: str) -> None:
         await until(lambda: not share.clients)
         assert [await two.client() for _ in range(5)] == ["2", "2", "2", "2", "1"]
         assert await two.client(b"SFPEER1\n") == "1", "another node"
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+async def test_a_process_that_would_refuse_clients_gets_none(loop: str) -> None:
+    async with machine() as two:
+        [share] = two.links._shares.values()
+        two.intake._clients = lambda: NO_ROOM
+        await until(lambda: share.clients)
+        assert [await two.client() for _ in range(3)] == ["1"] * 3
 
 
 def test_grpc_with_tls_stays_with_the_first_process() -> None:

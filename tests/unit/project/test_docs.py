@@ -13,6 +13,7 @@ import typer
 
 from shardforge import __version__
 from shardforge.cli.main import app
+from shardforge.cluster import links
 from shardforge.config import Config, entries, load
 from shardforge.config.sections import SYSTEM
 from shardforge.node import term
@@ -269,6 +270,8 @@ QUOTED = [
     ("clusters.md", "57P01. | {:g} s,", authority.LEASE_SECONDS + term.CUT_OFF_LOOKS * term.LOOK_SECONDS),
     ("clusters.md", "40001. | {:g} s |", rollcall.ANSWER_SECONDS),
     ("clusters.md", "57P03. | {:g} s |", access.UNREACHABLE_SECONDS),
+    ("clusters.md", "link has worked for {:g} s", links.PROBATION_ROUNDS * links.ROUND_SECONDS),
+    ("clusters.md", "doubles up to {:g} s", links.PROBATION_ROUNDS_MAX * links.ROUND_SECONDS),
     ("design/transactions.md", "each page of {:,} locks", claims.KEYS_A_PAGE),
     ("design/writes.md", "{:,} writes in one shard", commit.LARGE),
 ]

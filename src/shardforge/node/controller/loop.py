@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from shardforge.cluster.goal import nodes_of, voters_of
 from shardforge.cluster.health import GroupState, Health, Problems, ReplicaState
 from shardforge.cluster.leaders import Transfer
+from shardforge.cluster.links import Link, in_words
 from shardforge.cluster.liveness import Liveness, Sight
 from shardforge.cluster.members import (
     ACTIVE,
@@ -126,6 +127,8 @@ class ClusterController:
         self.liveness = Liveness(host.node, self.began, silent_after=SILENT_SECONDS, down_after=down_after)
         self._unheard: set[NodeId] = set()
         """The nodes that did not answer the last time."""
+        self._faults: dict[Link, bool] = {}
+        """The links of which the events have told."""
         self._repairs_told: dict[NodeId, list[str]] = {}
         self.events: deque[dict[str, object]] = deque(maxlen=EVENTS_MAX)
         """The cluster's recent events, oldest first."""
@@ -298,7 +301,8 @@ class ClusterController:
 
     def view(self) -> View:
         """The nodes as placement sees them now."""
-        return View(self.members, self.sight(), self._factor, self._full(), self.usage.processes)
+        excluded = self._peering.link_watch.verdict.excluded
+        return View(self.members, self.sight(), self._factor, self._full(), self.usage.processes, excluded)
 
     def _full(self) -> set[NodeId]:
         """The nodes whose disks are full."""
@@ -443,6 +447,7 @@ class ClusterController:
         now, told, shards = self.now(), self._told(), self.map.shards
         self.liveness.down_after = self.config.replication.down_after_sec
         self.liveness.listen(now)
+        self._look_at_links(now)
         sights = {sight.descriptor.id: sight for sight in overview(shards, told, self.usage, self.health.problems)}
         whole = self.map.whole and len(sights) == len(shards)
         processes = {node: told[node].use for node in self.sight().alive if node in told}
@@ -454,7 +459,8 @@ class ClusterController:
         pending = dict(self.history.transfers)
         known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard everybody yet
         due = known and self.usage.steady and (hurried or now - self._balanced_at > BALANCE_SECONDS)
-        balancing = whole and (due or len(shards) == 2)  # the only data shard follows the controller at once
+        due |= len(shards) == 2  # the only data shard follows the controller at once
+        balancing = whole and due and not self._faults  # or data would move because of a cut, and back after it
         if balancing:
             self._balanced_at = now
             self.history.keep(sights)
@@ -488,6 +494,16 @@ class ClusterController:
             self._give_way(transfer.target)
         else:
             self.moves.hand_over(transfer)
+
+    def _look_at_links(self, now: float) -> None:
+        """Tell which links are cut or trusted again, and take no node behind a cut for lost."""
+        watch = self._peering.link_watch
+        before, self._faults = self._faults, watch.links.faults()
+        self.liveness.hear_of(watch.unreached, now)
+        for clause in in_words({link: cut for link, cut in self._faults.items() if cut and not before.get(link)}):
+            self.event(clause)
+        if before and not self._faults:
+            self.event("no link between running nodes is cut any more")
 
     def _look_after(self, sights: Iterable[ShardSight], told: Mapping[NodeId, NodeReport], now: float) -> None:
         """Find out which replicas do not work, and say so."""

@@ -132,6 +132,11 @@ class PeerNetwork:
             return peer.call(method, body, seconds)
         return refused(_unknown(node))
 
+    def progress(self, node: NodeId) -> int:
+        """A number that grows while the connection to a node works."""
+        peer = self._peers.get(node)
+        return 0 if peer is None else peer.progress()
+
     def tell(self, node: NodeId, method: str, body: bytes) -> None:
         """A call that is not waited for, and may fail."""
         self.call(node, method, body).add_done_callback(lambda answer: answer.cancelled() or answer.exception())

@@ -49,12 +49,15 @@ class _Link(asyncio.Protocol):
         self._reader = FrameReader()
         self.transport: asyncio.Transport
         self.writable = True
+        self.unsent = 0
+        """The bytes that the transport held at the last look."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(high=WRITE_BYTES_HIGH)
 
     def data_received(self, data: bytes) -> None:
+        self._peer.moves += 1
         had_large = self._reader.has_large
         self._receive(partial(self._reader.feed, data))
         if self._reader.has_large and not had_large:
@@ -83,6 +86,7 @@ class _Link(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.writable = True
+        self._peer.moves += 1
         self._peer.flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -106,6 +110,8 @@ class Peer:
         self.frames_dropped = 0
         self.links = 0
         """Connections made so far: all but the first were made again."""
+        self.moves = 0
+        """How often bytes were seen to arrive, or to leave the transport."""
         self.failure: DatabaseError | None = None
         """Why the last attempt to reach it failed; None while it is not known to be out of reach."""
         self._dial = dial
@@ -129,6 +135,14 @@ class Peer:
     def connected(self) -> bool:
         """Whether there is a connection to it."""
         return self._link is not None
+
+    def progress(self) -> int:
+        """`moves` as of now. A call may wait for long behind a large one, though the connection works."""
+        link = self._link
+        if link is not None:
+            before, link.unsent = link.unsent, link.transport.get_write_buffer_size()
+            self.moves += link.unsent < before
+        return self.moves
 
     # ---- what callers do -------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -33,6 +33,8 @@ LEASE_SECONDS: Final = 3.0
 """A process serves for so long after it has sent a renewal that was answered."""
 DEAD_SECONDS: Final = 4.0
 LOOK_SECONDS: Final = 0.5
+CUT_OFF_SHARE: Final = 0.25
+"""Silence counts so little where a link is at fault, because the controller may turn out to be the one to go."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -64,6 +66,10 @@ class Authority:
         self.full = ""
         self.lacks_space = False
         """The controller's loop sets both; see `Horizon`."""
+        self.excluded: Collection[NodeId] = frozenset()
+        """The nodes whose processes may neither join nor renew their leases, because of cut links."""
+        self.cut_off: Collection[NodeId] = frozenset()
+        """The other nodes that run, and do not reach this one."""
         self.requests = 0
         """Calls for timestamps, for monitoring."""
         self.on_roster: Callable[[Roster], None] = lambda roster: None
@@ -165,7 +171,7 @@ class Authority:
         """See `Join`."""
         term = await self._turn_to_enrol()
         roster = term.meta.ledger.roster
-        if roster.start_at(call.node) != call.former:
+        if roster.start_at(call.node) != call.former or call.node in self.excluded:
             return self._news(term, [])
         start = roster.last_start % STARTS_MAX + 1
         while start in roster.members:
@@ -211,7 +217,8 @@ class Authority:
         """See `Renew`."""
         term = await self._leased()
         members = term.meta.ledger.roster.members
-        if call.start not in members or term.silences.get(call.start, 0.0) >= DEAD_SECONDS:
+        overdue = term.silences.get(call.start, 0.0) >= DEAD_SECONDS
+        if overdue or call.start not in members or members[call.start] in self.excluded:
             return self._news(term, [], call.version)
         term.silences.pop(call.start, None)
         term.readers[call.start] = call.oldest
@@ -232,9 +239,15 @@ class Authority:
             if term is None:
                 continue
             members = term.meta.ledger.roster.members
-            term.silences = {start: term.silences.get(start, -LOOK_SECONDS) + LOOK_SECONDS for start in members}
+            term.silences = {start: self._silence(term, start, node) for start, node in members.items()}
             dead = [start for start, seconds in term.silences.items() if seconds >= DEAD_SECONDS]
             if dead and not term.enrolling:
                 log.warning("the processes of nodes %s are silent, and declared dead", [members[one] for one in dead])
                 with suppress(ConsensusError):  # the next look tries again
                     await self._enrol(term, dead, {})
+
+    def _silence(self, term: Term, start: int, node: NodeId) -> float:
+        """A process's silence after one more look."""
+        if start not in term.silences:
+            return 0.0
+        return term.silences[start] + LOOK_SECONDS * (CUT_OFF_SHARE if node in self.cut_off else 1.0)

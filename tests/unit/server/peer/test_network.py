@@ -72,6 +72,22 @@ async def test_calls_are_answered_with_bodies_or_errors(loop: str) -> None:
         assert await call(TWO, "echo", b"still", 5) == b"1:still"
 
 
+async def test_a_late_answer_is_progress_and_a_silent_node_makes_none(loop: str) -> None:
+    async with members(1, 2) as [one, two]:
+        answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        two.network.serve("echo", echo)
+        two.network.serve("late", lambda node, body: answer)
+        await one.network.call(TWO, "echo", b"", 60)
+        before = one.network.progress(TWO)
+        late = one.network.call(TWO, "late", b"", 60)
+        one.network.send(TWO, b"behind the call")
+        await two.frames.get()
+        late.cancel()
+        assert one.network.progress(TWO) == before
+        answer.set_result(b"")
+        await until(lambda: one.network.progress(TWO) > before)
+
+
 async def test_a_call_without_an_answer_ends_in_time_and_with_the_connection(loop: str) -> None:
     async with members(1, 2) as [one, two]:
         begun = asyncio.Event()

@@ -48,9 +48,9 @@ function newCard(node) {
 
 function showNode(card, node, status) {
   const short = node.disk === "low" || node.disk === "full";
-  card.className = `node ${node.alive ? node.state : "down"}${short ? " short" : ""}`;
+  card.className = `node ${node.alive && !node.excluded ? node.state : "down"}${short ? " short" : ""}`;
   const role = node.state === "draining" ? "leaves" : node.serving ? "controller" : node.observer ? "observer" : "up";
-  setText($(".state", card), node.alive ? role : "does not answer");
+  setText($(".state", card), node.excluded ? "excluded" : node.alive ? role : "does not answer");
   const facts = [
     node.address,
     node.version && `release ${node.version}`,
@@ -72,7 +72,9 @@ function showNode(card, node, status) {
 }
 
 function showChanges(status) {
-  const changes = [];
+  const changes = status.cut_links.map(
+    (link) => `The link from node ${link.source} to node ${link.target} is ${link.state === "cut" ? "cut" : "on probation"}`,
+  );
   for (const node of status.nodes.filter((one) => one.alive)) {
     for (const shard of status.shards) {
       const words = {

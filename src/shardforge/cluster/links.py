@@ -1,0 +1,195 @@
+"""Finds the links between nodes that are cut, and tells a cut from a node that stalls or has ended.
+
+Each node probes every other one in rounds, and numbers its rounds. Its report travels with its probes and answers, and
+others pass it on while it tells of trouble. A round counts against a link only if nothing came back over it although
+the other node has made a new round. A node that stalls makes no rounds, so no stall adds up to a cut.
+PURE: rounds are counted, and no clock is read. Source: the heartbeat counters of gossiping failure detectors.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from shardforge.ids import NodeId
+
+ROUND_SECONDS: Final = 0.5
+CUT_ROUNDS: Final = 5
+"""A link is cut when so many rounds in a row count against it."""
+DOUBT_ROUNDS: Final = 3
+"""While one link is cut, so many are enough for others. So cuts of one moment are judged together."""
+RUNNING_ROUNDS: Final = 10
+"""A node runs until its newest report is so old. Each node that passes a report on adds a round."""
+PROBATION_ROUNDS: Final = 16
+"""A link that was cut is trusted again when it has worked for so long. Each further cut doubles the time."""
+PROBATION_ROUNDS_MAX: Final = 128
+FORGIVEN_ROUNDS: Final = 256
+"""When a link has worked for so long, its next cut counts as the first."""
+
+
+class Link(NamedTuple):
+    """The way from one node to another. It works if the source's calls are answered."""
+
+    source: NodeId
+    target: NodeId
+
+
+class LinkReport(msgspec.Struct, frozen=True, array_like=True):
+    """The links from one node, as of one of its rounds."""
+
+    node: NodeId
+    round: int
+    age: int = 0
+    """In rounds."""
+    unanswered: dict[NodeId, int] = {}
+    """The nodes that have not answered in this round, and how many rounds count against the link to each."""
+    distrusted: list[NodeId] = []
+    """The nodes to which the link is cut, or on probation."""
+    ended: int = 0
+    """The start number of its process, if that serves no more because the node is excluded."""
+
+    @property
+    def tells_of_trouble(self) -> bool:
+        """Whether others pass it on. A node without trouble reaches everybody by itself."""
+        return bool(self.unanswered or self.distrusted or self.ended)
+
+
+class Connectivity(NamedTuple):
+    """All links, as one node has heard of them."""
+
+    running: frozenset[NodeId]
+    cut: frozenset[Link] = frozenset()
+    on_probation: frozenset[Link] = frozenset()
+    """These were cut, and have not worked for long since. Their targets may have ended."""
+
+    def faults(self) -> dict[Link, bool]:
+        """The distrusted links between running nodes, and whether each is cut now."""
+        links = sorted(self.cut | self.on_probation)
+        return {link: link in self.cut for link in links if self.running.issuperset(link)}
+
+
+@dataclass(slots=True)
+class _Record:
+    """The history of the link to one node."""
+
+    seen_round: int = 0
+    against: int = 0
+    worked: int = 0
+    probation: int = 0
+    """The rounds that it has to work after its last cut; 0 if it had none lately."""
+
+    @property
+    def distrusted(self) -> bool:
+        return self.worked < self.probation
+
+    def note_answer(self) -> None:
+        self.against = 0
+        self.worked += 1
+        if self.worked >= FORGIVEN_ROUNDS:
+            self.probation = 0
+
+    def note_silence(self) -> None:
+        """The other node has made a round, and has not answered."""
+        self.against += 1
+        if self.against == CUT_ROUNDS:
+            self.probation = min(2 * self.probation, PROBATION_ROUNDS_MAX) or PROBATION_ROUNDS
+        if self.against >= CUT_ROUNDS or (self.against >= DOUBT_ROUNDS and self.distrusted):
+            self.worked = 0
+
+
+class LinkTable:
+    """One node's own links, and the newest report of each node that runs."""
+
+    def __init__(self, node: NodeId, first_round: int) -> None:
+        """`first_round` should lie above the rounds of the node's earlier runs, or their reports have to grow old."""
+        self.own = LinkReport(node, first_round)
+        self.reports: dict[NodeId, LinkReport] = {}
+        self._records: dict[NodeId, _Record] = {}
+
+    def hear(self, reports: Iterable[LinkReport]) -> None:
+        """Keep the reports that are news."""
+        for report in reports:
+            known = self.reports.get(report.node)
+            if report.node != self.own.node and (known is None or report.round > known.round):
+                self.reports[report.node] = replace(report, age=report.age + 1)
+
+    def told(self) -> list[LinkReport]:
+        """The reports that go with a probe or its answer."""
+        return [self.own, *(one for one in self.reports.values() if one.tells_of_trouble and one.age < RUNNING_ROUNDS)]
+
+    def end_round(self, answered: Mapping[NodeId, bool]) -> None:
+        """Note which of the other nodes have answered in this round."""
+        aged = (replace(report, age=report.age + 1) for report in self.reports.values())
+        self.reports = {report.node: report for report in aged if report.age <= RUNNING_ROUNDS}
+        self._records = records = {node: self._records.get(node) or _Record() for node in answered}
+        for node, record in records.items():
+            report = self.reports.get(node)
+            if answered[node]:
+                record.note_answer()
+            elif report is None:
+                record.against = 0
+            elif report.round != record.seen_round:
+                record.note_silence()
+            if report is not None:
+                record.seen_round = report.round
+        unanswered = {node: record.against for node, record in records.items() if not answered[node]}
+        distrusted = [node for node, record in records.items() if record.distrusted]
+        self.own = replace(self.own, round=self.own.round + 1, unanswered=unanswered, distrusted=distrusted)
+
+    def note_end(self, start: int) -> None:
+        """Set `LinkReport.ended`. The report gets a new number, so that others take it as news."""
+        self.own = replace(self.own, round=self.own.round + 1, ended=start)
+
+    def connectivity(self) -> Connectivity:
+        """What all reports say together."""
+        reports = [self.own, *self.reports.values()]
+        running = frozenset(report.node for report in reports)
+        distrusted = {Link(report.node, node) for report in reports for node in report.distrusted}
+        if not distrusted:
+            return Connectivity(running)
+        doubted = _doubted(reports, running)
+        cut = frozenset(doubted if doubted & distrusted else ())
+        return Connectivity(running, cut, frozenset(distrusted - cut))
+
+    def detours(self) -> dict[NodeId, list[NodeId]]:
+        """The shortest way round each distrusted link from here that has one, by a breadth-first search."""
+        if not self.own.distrusted:
+            return {}
+        reports = {self.own.node: self.own, **self.reports}
+        ways: dict[NodeId, list[NodeId]] = {self.own.node: []}
+        reached = [self.own.node]
+        for node in reached:
+            report = reports[node]
+            for other in sorted(reports.keys() - ways.keys() - {*report.distrusted, *report.unanswered}):
+                ways[other] = [*ways[node], other]
+                reached.append(other)
+        return {node: ways[node] for node in self.own.distrusted if node in ways}
+
+    def unheard_here(self) -> set[NodeId]:
+        """The nodes that have just said that this one does not answer them."""
+        here = self.own.node
+        return {node for node, one in self.reports.items() if here in one.unanswered and one.age <= CUT_ROUNDS}
+
+
+def _doubted(reports: Sequence[LinkReport], running: Collection[NodeId]) -> set[Link]:
+    return {
+        Link(report.node, node)
+        for report in reports
+        for node, against in report.unanswered.items()
+        if against >= DOUBT_ROUNDS and node in running
+    }
+
+
+def in_words(faults: Mapping[Link, bool]) -> list[str]:
+    """A clause for each link of `Connectivity.faults`, or for both directions where they are alike."""
+    clauses = []
+    for (source, target), cut in faults.items():
+        both = faults.get(Link(target, source)) == cut
+        if not both or source < target:
+            name = f"between nodes {source} and {target}" if both else f"from node {source} to node {target}"
+            clauses.append(f"the link {name} {'is cut' if cut else 'was cut a moment ago'}")
+    return clauses

@@ -1,0 +1,188 @@
+"""Probes the links to all other nodes, and acts on cuts (docs/design/links.md).
+
+Each node finds its own detours. The meta shard's leader decides which nodes are excluded, and its verdict travels with
+the probes. An excluded node hands over its shards, the meta shard too, and ends its own term.
+None of this needs a term, a timestamp or a commit, because a cut may hold up each of these.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection
+from typing import Final
+
+import msgspec
+
+from shardforge.cluster.exclusion import excluded_nodes
+from shardforge.cluster.links import DOUBT_ROUNDS, ROUND_SECONDS, Connectivity, LinkReport, LinkTable, in_words
+from shardforge.ids import NodeId
+from shardforge.shard.calls import Calls, Method
+from shardforge.shard.oracle.messages import Leave
+from shardforge.shard.replica import Replica
+from shardforge.shard.services import ShardServices
+from shardforge.shard.waiting import Signal, Tasks
+from shardforge.versions import ClusterVersion
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class Verdict(msgspec.Struct, frozen=True, array_like=True):
+    """The nodes that a controller has excluded."""
+
+    age: tuple[int, int] = (0, 0)
+    """The meta shard's term, and a number that grows. The larger, the newer."""
+    excluded: frozenset[NodeId] = frozenset()
+
+
+class Probe(msgspec.Struct, frozen=True, array_like=True):
+    """All that a node knows of links. The answer is of the same kind."""
+
+    verdict: Verdict
+    reports: list[LinkReport]
+
+
+PROBE: Final = Method("probe", Probe, Probe, 2 * ROUND_SECONDS, since=ClusterVersion.V0_4)
+
+
+class LinkWatch:
+    """Watches one node's links for as long as the node runs."""
+
+    def __init__(self, services: ShardServices, observers: Callable[[], Collection[NodeId]]) -> None:
+        self.verdict = Verdict()
+        self.changed = Signal()
+        """Sent when this node is excluded, or may serve again."""
+        self._services = services
+        self._host = services.host
+        self._calls = Calls(self._host.node, services.network, lambda: services.controller)
+        self._observers = observers
+        self._table = LinkTable(self._host.node, services.clock.wall_us())
+        self._progress: dict[NodeId, int] = {}
+        """`Network.progress` of each other node, at the end of the last round."""
+        self._decided_by: tuple[int, Verdict, Connectivity] | None = None
+        """The meta shard's term, the verdict and the links at this node's last decision."""
+        self._tasks = Tasks()
+        self._calls.answer(PROBE, self._on_probe)
+
+    @property
+    def links(self) -> Connectivity:
+        """All links, as far as this node has heard."""
+        return self._table.connectivity()
+
+    @property
+    def excluded(self) -> bool:
+        """Whether this node must not serve."""
+        return self._host.node in self.verdict.excluded
+
+    @property
+    def unreached(self) -> set[NodeId]:
+        """The nodes that run although this one does not reach them."""
+        return {node for node, against in self._table.own.unanswered.items() if against >= DOUBT_ROUNDS}
+
+    def refusal(self) -> str:
+        """Why this node takes no clients. Empty if it is not excluded, or if it hears nobody and cannot know."""
+        if not self.excluded or not self._table.reports:
+            return ""
+        own = {link: cut for link, cut in self.links.faults().items() if self._host.node in link}
+        return f"this node is excluded from the cluster while {', and '.join(in_words(own)) or 'a link is cut'}"
+
+    def start(self) -> None:
+        """Begin to probe."""
+        _ = self._tasks.spawn(self._run())
+
+    async def stop(self) -> None:
+        """Probe no more."""
+        await self._tasks.stop()
+
+    def note_end(self, start: int) -> None:
+        """Have the controller take this node's process off the roster; 0 withdraws that. Requires: it serves no more.
+
+        A call might not reach the controller, which would then wait for the lease to run out.
+        """
+        if start != self._table.own.ended:
+            self._table.note_end(start)
+            self._probe_all()
+
+    # ---- probes ----------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        while True:
+            self._probe_all()
+            await self._services.clock.sleep(ROUND_SECONDS)
+            self._end_round()
+            self._decide()
+            self._hand_over()
+
+    def _others(self) -> list[NodeId]:
+        if not self._host.gate.allows(PROBE.since):
+            return []
+        return [node for node in self._services.nodes() if node != self._host.node]
+
+    def _probe_all(self) -> None:
+        for node in self._others():
+            _ = self._tasks.spawn(self._probe(node))
+
+    async def _probe(self, node: NodeId) -> None:
+        self._hear(await self._calls.to(node, PROBE, Probe(self.verdict, self._table.told())))
+
+    async def _on_probe(self, probe: Probe) -> Probe:
+        self._hear(probe)
+        return Probe(self.verdict, self._table.told())
+
+    def _hear(self, probe: Probe) -> None:
+        self._table.hear(probe.reports)
+        if probe.verdict.age > self.verdict.age:
+            self._obey(probe.verdict)
+
+    def _end_round(self) -> None:
+        before, network = self._progress, self._services.network
+        self._progress = {node: network.progress(node) for node in self._others()}
+        answered = {node: progress != before.get(node) for node, progress in self._progress.items()}
+        self._table.end_round(answered)
+        self._host.detours.ways = self._table.detours()
+
+    # ---- verdicts --------------------------------------------------------------------------------
+
+    def _decide(self) -> None:
+        """The controller's part."""
+        authority, table = self._services.authority, self._table
+        term = authority.term
+        if term is None:
+            return
+        links, before = self.links, self.verdict
+        if self._decided_by != (term.number, before, links):
+            self._decided_by = term.number, before, links
+            voters = term.meta.members.voters
+            excluded = excluded_nodes(links, self._host.node, voters, self._observers(), before.excluded)
+            if excluded != before.excluded and term.number >= before.age[0]:
+                self._obey(Verdict((term.number, before.age[1] + 1), excluded))
+        authority.cut_off = table.unheard_here() - self.verdict.excluded
+        members = term.meta.ledger.roster.members
+        for report in (table.own, *table.reports.values()):
+            if members.get(report.ended) == report.node:
+                _ = self._tasks.spawn(authority.leave(Leave(report.ended)))
+
+    def _obey(self, verdict: Verdict) -> None:
+        was_excluded, self.verdict = self.excluded, verdict
+        self._services.authority.excluded = verdict.excluded
+        self._probe_all()
+        if self.excluded != was_excluded:
+            log.warning("%s", self.refusal() or "this node is not excluded any more")
+            self._hand_over()
+            self.changed.send()
+
+    def _hand_over(self) -> None:
+        """An excluded node still votes, and may win an election. So it looks in every round."""
+        if not self.excluded:
+            return
+        unfit = self._table.own.unanswered.keys() - self._host.detours.ways.keys() | self.verdict.excluded
+        for replica in self._host.live:
+            heirs = [NodeId(node) for node in replica.members.voters if node not in unfit]
+            if replica.is_leader and heirs:
+                replica.tell_commits()
+                replica.hand_over(_least_behind(replica, heirs))
+
+
+def _least_behind(replica: Replica, heirs: list[NodeId]) -> NodeId:
+    """Among equals each shard takes another one, so that no node gets them all."""
+    first, match = replica.id % len(heirs), replica.followers()
+    return max(heirs[first:] + heirs[:first], key=lambda node: min(match.get(node, 0), replica.commit_index))

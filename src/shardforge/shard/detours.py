@@ -1,0 +1,106 @@
+"""`ports.Network` that sends frames and calls by way of other nodes where the direct link is cut.
+
+Replication and the controller's upkeep use it, so a cut costs no vote and no copy. The calls of sessions do not.
+The sender names the whole way, so nothing can go round in a circle.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from shardforge.errors import NetworkError
+from shardforge.ids import NodeId
+from shardforge.ports import CALL_SECONDS, CallHandler, Network
+from shardforge.shard.calls import Method, pack, unpack
+from shardforge.versions import ClusterVersion
+
+FRAME: Final = ""
+"""Stands for the method of a relayed frame."""
+
+
+class Relayed(msgspec.Struct, frozen=True, array_like=True):
+    """A call or a frame on a detour."""
+
+    origin: NodeId
+    way: Sequence[NodeId]
+    """The nodes that come after the receiver. It is meant for the last one."""
+    method: str
+    body: bytes
+    seconds: float
+
+
+RELAY: Final = Method("relay", Relayed, bytes, since=ClusterVersion.V0_4)
+
+
+class Detours:
+    """One node's network, with the ways round its cut links."""
+
+    def __init__(self, node: NodeId, network: Network) -> None:
+        self.ways: Mapping[NodeId, Sequence[NodeId]] = {}
+        """The nodes through which each node behind a cut is reached, ending with that node."""
+        self._node = node
+        self._network = network
+        self._handlers: dict[str, CallHandler] = {}
+        network.serve(RELAY.name, self._on_relayed)
+
+    def set_address(self, node: NodeId, address: str) -> None:
+        """Set the address of the direct link."""
+        self._network.set_address(node, address)
+
+    def forget(self, node: NodeId) -> None:
+        """Close the direct link."""
+        self._network.forget(node)
+
+    def progress(self, node: NodeId) -> int:
+        """The progress of the direct link."""
+        return self._network.progress(node)
+
+    def on_lost(self, handler: Callable[[NodeId], None]) -> None:
+        """Set the handler for a broken direct link."""
+        self._network.on_lost(handler)
+
+    def send(self, node: NodeId, frame: bytes) -> None:
+        """Send a frame, which may be lost. On a detour it may also be overtaken."""
+        if node in self.ways:
+            self.call(node, FRAME, frame).add_done_callback(lambda sent: sent.cancelled() or sent.exception())
+        else:
+            self._network.send(node, frame)
+
+    def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
+        """Call a node, and return its handler's answer or a DatabaseError."""
+        way = self.ways.get(node)
+        if way is None:
+            return self._network.call(node, method, body, seconds)
+        return self._pass_on(Relayed(self._node, way, method, body, seconds))
+
+    def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
+        """Set the handler for the frames that arrive, by whichever way."""
+
+        def take(origin: NodeId, frame: bytes) -> bytes:
+            handler(origin, frame)
+            return b""
+
+        self._handlers[FRAME] = take
+        self._network.on_frame(handler)
+
+    def serve(self, method: str, handler: CallHandler) -> None:
+        """Let `handler` answer the calls of one method, by whichever way they come."""
+        self._handlers[method] = handler
+        self._network.serve(method, handler)
+
+    def _pass_on(self, relayed: Relayed) -> asyncio.Future[bytes]:
+        rest = pack(msgspec.structs.replace(relayed, way=relayed.way[1:]))
+        return self._network.call(relayed.way[0], RELAY.name, rest, relayed.seconds)
+
+    def _on_relayed(self, _sender: NodeId, body: bytes) -> bytes | Awaitable[bytes]:
+        relayed = unpack(body, Relayed)
+        if relayed.way:
+            return self._pass_on(relayed)
+        handler = self._handlers.get(relayed.method)
+        if handler is None:
+            raise NetworkError(f'node {self._node} does not answer "{relayed.method}" by way of others', "08P01")
+        return handler(relayed.origin, relayed.body)
