@@ -22,6 +22,7 @@ def simulate(
     nodes: Annotated[int, typer.Option(min=1, max=256, help="Nodes in the cluster.")] = 3,
     observers: Annotated[int, typer.Option(min=0, help="How many of them never vote.")] = 0,
     upgrade: Annotated[bool, typer.Option("--upgrade", help="Upgrade the nodes from the release before.")] = False,
+    cuts: Annotated[bool, typer.Option("--cuts", help="Only cut single links, and demand progress meanwhile.")] = False,
     traffic: Annotated[
         int | None,
         typer.Option(min=1, max=10_000, metavar="SHARDS", help="Count the messages of so many shards, without faults."),
@@ -37,6 +38,8 @@ def simulate(
     kinds = _chosen("--faults", faults, list(KINDS)) if faults != "none" else []
     if observers >= nodes:
         fail(QueryError("--observers: somebody has to vote", "22023"))
+    if cuts and (upgrade or nodes == 1):
+        fail(QueryError("--cuts: it takes several nodes, all of this release", "22023"))
     if traffic is not None:
         _show_traffic(seed, nodes, traffic)
     wrong = 0
@@ -51,6 +54,7 @@ def simulate(
                 nodes=nodes,
                 observers=observers,
                 upgrading=upgrade,
+                cutting=cuts,
             )
             told = " ".join(f"{name} {times}" for name, times in sorted(report.answers.items()))
             typer.echo(

@@ -8,12 +8,14 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
 from shardforge.cluster.leaders import Transfer
+from shardforge.cluster.links import Link
 from shardforge.cluster.placement import Move
 from shardforge.errors import QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.keys import BUCKETS, bucket_boundary
 from shardforge.shard.replica import Replica
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode
+from shardforge.sim.cuts import cut_link
 from shardforge.sim.world import Weather, World
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.space import Pressure, Space
@@ -79,6 +81,7 @@ class Faults:
     async def heal(self) -> None:
         """Undo everything."""
         self._world.cut.clear()
+        self._world.blocked.clear()
         self._world.slow.clear()
         self._world.broken.clear()
         self._world.weather = Weather()
@@ -127,6 +130,13 @@ class Faults:
         self._world.cut |= {(o, node.id) if deaf else (node.id, o) for o in others}
         await asyncio.sleep(seconds)
         self._world.cut.clear()
+
+    async def link(self, node: SimNode, seconds: float) -> None:
+        """One link is cut, both ways or one, and at times for so long that a node is excluded."""
+        if others := [other.id for other in self._nodes if other is not node]:
+            heal = cut_link(self._world, Link(node.id, self._world.random.choice(others)))
+            await asyncio.sleep(EXILE_SECONDS + seconds)
+            heal()
 
     async def weather(self, _node: SimNode, seconds: float) -> None:
         """Messages are lost, doubled, delayed and overtaken, and calls come late."""
@@ -309,6 +319,7 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "power": Faults.crash_all,
     "partition": Faults.partition,
     "one-way": Faults.one_way,
+    "link": Faults.link,
     "weather": Faults.weather,
     "late": Faults.late,
     "slow-disk": Faults.slow_disk,

@@ -24,6 +24,7 @@ from shardforge.shard.command import WINDOW_RECORD
 from shardforge.shard.replica import Replica
 from shardforge.sim.clients import Client
 from shardforge.sim.cluster import FACTOR, SimNode, end_all
+from shardforge.sim.cuts import RETURN_SECONDS, CutTrials
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.loop import SimLoop
 from shardforge.sim.upgrade import Upgrade
@@ -83,17 +84,20 @@ def simulate(
     streaming: bool = False,
     analyzing: bool = False,
     upgrading: bool = False,
+    cutting: bool = False,
 ) -> Report:
     """Run one simulation, also with asynchronous replication: the same arguments, the same report, in any process.
 
     Of the nodes the last `observers` never vote. `streaming`: writes are intents long before their commit.
     `analyzing`: statistics are renewed in the background.
     `upgrading`: the nodes begin with the previous release, and are upgraded amid the faults.
+    `cutting`: in place of the faults single links are cut, and the cluster has to make progress meanwhile.
     """
     report = Report(seed, workload, nodes)
 
     async def run() -> None:
-        await _Simulation(report, faults, asynchronous, observers, streaming, analyzing, upgrading).run(minutes * 60)
+        simulation = _Simulation(report, faults, asynchronous, observers, streaming, analyzing, upgrading)
+        await simulation.run(minutes * 60, cutting=cutting)
 
     report.violations += play(seed, run)
     return report
@@ -198,14 +202,17 @@ class _Simulation:
         self._clients = [Client(world, self._nodes, number, wired=wired) for number in range(CLIENTS)]
         self._over = asyncio.Event()
 
-    async def run(self, seconds: float) -> None:
+    async def run(self, seconds: float, *, cutting: bool) -> None:
         """The whole simulation."""
         report = self._report
         for node in self._nodes:
             node.start()
         if await self._insist("prepare"):
             users = [asyncio.create_task(self._use(client)) for client in self._clients]
-            healed = await self._in_time("a fault", self._disturb(seconds), seconds)
+            if cutting:
+                healed = await self._in_time("a cut", self._cut_links(seconds), seconds + RETURN_SECONDS)
+            else:
+                healed = await self._in_time("a fault", self._disturb(seconds), seconds)
             self._over.set()
             await asyncio.gather(*users)
             if healed and await self._in_time("a commit", self._decided()) and await self._insist("judge"):
@@ -214,7 +221,7 @@ class _Simulation:
         for client in self._clients:
             report.violations += client.unexpected
         report.seconds = asyncio.get_running_loop().time()
-        report.faults = self._faults.injected
+        report.faults += self._faults.injected
         report.splits = self._faults.splits
         report.merges = self._faults.merges
         report.moves = self._faults.moves
@@ -230,6 +237,13 @@ class _Simulation:
             await self._faults.run(seconds)
         else:
             await asyncio.gather(self._faults.run(seconds), self._upgrade.run(seconds))
+
+    async def _cut_links(self, seconds: float) -> None:
+        voting = [node.id for node in self._nodes[: len(self._nodes) - self._observers]]
+        trials = CutTrials(self._world, self._nodes, voting)
+        await trials.run(seconds)
+        self._report.faults += trials.count
+        self._report.violations += trials.violations
 
     def _check_keys(self) -> None:
         """A node has stored a cluster key."""

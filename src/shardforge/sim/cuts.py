@@ -1,0 +1,159 @@
+"""Cuts single links of a simulated cluster, and demands progress while they are cut.
+
+Other faults would excuse any delay, so a run with these trials has no others. Each trial cuts links that leave a
+well-connected majority, and may restart a node behind them. It is judged by what clients see.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from itertools import combinations
+from typing import Final
+
+from shardforge.cluster.links import PROBATION_ROUNDS_MAX, ROUND_SECONDS, Link
+from shardforge.errors import DatabaseError
+from shardforge.ids import NodeId
+from shardforge.sim.cluster import SimNode
+from shardforge.sim.world import World
+
+PROGRESS_SECONDS: Final = 10.0
+"""So long after a cut, a majority of the nodes has answered every kind of statement."""
+ANSWER_SECONDS: Final = 1.5
+"""The part of that time which the statements have."""
+STEADY_SECONDS: Final = 4.0
+RETURN_SECONDS: Final = PROBATION_ROUNDS_MAX * ROUND_SECONDS + PROGRESS_SECONDS
+SETTLE_SECONDS: Final = 3.0
+LOOK_SECONDS: Final = 0.1
+CUTS_MAX: Final = 6
+RESTARTS: Final = 0.3
+ROWS: Final = 16
+REFUSED: Final = "refused"
+TABLE: Final = "beside_cuts"
+
+
+def cut_link(world: World, link: Link) -> Callable[[], None]:
+    """Cut a link both ways, or lose its messages one way, or block its connections one way. The result heals it."""
+    where, both = world.random.choice([(world.cut, True), (world.cut, False), (world.blocked, False)])
+    pairs: set[tuple[NodeId, NodeId]] = {link, (link.target, link.source)} if both else {link}
+    where.update(pairs)
+    return lambda: where.difference_update(pairs)
+
+
+async def unanswered_at(nodes: Sequence[SimNode]) -> dict[NodeId, str]:
+    """Let a client of each node run every kind of statement at once. Return why those have not got through."""
+    outcomes = await asyncio.gather(*(_try_everything(node) for node in nodes))
+    return {node.id: outcome for node, outcome in zip(nodes, outcomes, strict=True) if outcome}
+
+
+async def _try_everything(node: SimNode) -> str:
+    table, driver, statement = f"{TABLE}_{node.id}", node.connect(), "the login"
+    try:
+        async with asyncio.timeout(ANSWER_SECONDS):
+            await driver.log_in()
+            if (await driver.execute("SHOW in_hot_standby"))[0] == [("on",)]:  # it has lost all its links
+                return REFUSED
+            for statement in (
+                f"LISTEN {TABLE}",
+                f"CREATE TABLE {table} (id int PRIMARY KEY)",
+                f"INSERT INTO {table} SELECT generate_series(1, {ROWS})",
+                f"ALTER TABLE {table} ADD COLUMN n int",
+                f"SELECT count(*), pg_advisory_xact_lock(hashtext('{TABLE}')), pg_notify('{TABLE}', '') FROM {table}",
+                f"DROP TABLE {table}",
+            ):
+                await driver.execute(statement)
+    except TimeoutError:
+        return f"{statement} hangs"
+    except DatabaseError as error:
+        return REFUSED if statement == "the login" and error.sqlstate == "57P03" else f"{statement}: {error!r}"
+    finally:
+        driver.close()
+    return ""
+
+
+async def judge_cut(world: World, nodes: Sequence[SimNode], voting: Collection[NodeId]) -> list[str]:
+    """What is wrong with a cluster whose links have just been cut, so that a majority of `voting` can serve."""
+    await asyncio.sleep(PROGRESS_SECONDS - ANSWER_SECONDS)
+    failed = await unanswered_at(nodes)
+    told = {node.id for node in nodes if node.id not in failed}
+    for _ in nodes:  # a node that no message reaches is lost like any other, and its new clients may wait
+        told |= {node for node in failed if any((other, node) not in world.cut for other in told)}
+    slow = {node: why for node, why in failed.items() if why != REFUSED and node in told}
+    wrong = [f"node {node} neither serves nor refuses: {why}" for node, why in slow.items()]
+    wrong += [f"node {node} is ready, though it does not serve" for node in failed if nodes[node - 1].serves]
+    if 2 * len(failed.keys() & voting) >= len(voting):
+        wrong.insert(0, f"no progress during a cut: {failed}")
+    before = _roles(nodes)
+    await asyncio.sleep(STEADY_SECONDS)
+    if _roles(nodes) != before:
+        wrong.append("nodes begin or cease to serve, or the controller moves, while the same links stay cut")
+    return wrong
+
+
+def _roles(nodes: Sequence[SimNode]) -> list[tuple[object, bool]]:
+    return [(node.serves and node.instance, node.controller is None) for node in nodes]
+
+
+class CutTrials:
+    """One trial after the other. `voting`: the nodes that are no observers."""
+
+    def __init__(self, world: World, nodes: Sequence[SimNode], voting: Collection[NodeId]) -> None:
+        self.violations: list[str] = []
+        self.count = 0
+        self._world = world
+        self._nodes = nodes
+        self._voting = voting
+
+    async def run(self, seconds: float) -> None:
+        """Begin trials for so long, and at least one. All nodes serve again at the end."""
+        loop = asyncio.get_running_loop()
+        end = loop.time() + seconds
+        while await self._all_serve() and not self.violations and (not self.count or loop.time() < end):
+            await asyncio.sleep(self._world.random.uniform(1, SETTLE_SECONDS))
+            await self._trial()
+
+    async def _all_serve(self) -> bool:
+        for _ in range(round(RETURN_SECONDS / LOOK_SECONDS)):
+            if all(node.serves for node in self._nodes):
+                return True
+            await asyncio.sleep(LOOK_SECONDS)
+        self.violations.append("a node is not let back after its links have healed")
+        return False
+
+    async def _trial(self) -> None:
+        world, links = self._world, self._choose()
+        self.count += 1
+        heals = [cut_link(world, link) for link in links]
+        what = f"lost {sorted(map(tuple, world.cut))}, blocked {sorted(map(tuple, world.blocked))}"
+        if links and world.random.random() < RESTARTS:
+            node = self._nodes[world.random.choice(links[0]) - 1]
+            what += f", node {node.id} restarts"
+            await node.crash()
+            node.start()
+        self.violations += [f"{wrong} ({what})" for wrong in await judge_cut(world, self._nodes, self._voting)]
+        for heal in heals:
+            heal()
+
+    def _choose(self) -> list[Link]:
+        choice = self._world.random
+        links: list[Link] = []
+        for _ in range(choice.randint(1, CUTS_MAX)):
+            link = Link(*choice.sample([node.id for node in self._nodes], 2))
+            if self._leaves_a_majority([*links, link]):
+                links.append(link)
+        return links
+
+    def _leaves_a_majority(self, links: Sequence[Link]) -> bool:
+        """Whether most voting nodes reach each other, and every shard has one voter among them and most in reach."""
+        apart = {frozenset(link) for link in links}
+        hosts = [node.host for node in self._nodes if node.host is not None]
+        groups = {replica.members.voters for host in hosts for replica in host.live if replica.is_leader}
+
+        def can_serve(some: Sequence[NodeId]) -> bool:
+            near = set(some)
+            for _ in self._nodes:
+                near |= {node.id for node in self._nodes if any({node.id, one} not in apart for one in near)}
+            led = (set(some) & set(voters) and 2 * len(near & set(voters)) > len(voters) for voters in groups)
+            return all(led) and all({*pair} not in apart for pair in combinations(some, 2))
+
+        return any(map(can_serve, combinations(sorted(self._voting), len(self._voting) // 2 + 1)))

@@ -1,0 +1,211 @@
+"""Single links are cut: the others go on, nothing flaps, and no stall is taken for a cut."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from shardforge.cluster import leaders
+from shardforge.cluster.links import LinkTable, _Record
+from shardforge.errors import DatabaseError
+from shardforge.node.link_watch import LinkWatch
+from shardforge.sim.cluster import DOWN_AFTER_SECONDS, founding_shards
+from shardforge.sim.cuts import judge_cut, unanswered_at
+from shardforge.sim.run import simulate
+from tests.sim.mutation import mutated
+from tests.sim.scenes import Cluster, now, run_scene, until
+
+Pairs = list[tuple[int, int]]
+
+
+def both(*pairs: tuple[int, int]) -> Pairs:
+    return [*pairs, *((b, a) for a, b in pairs)]
+
+
+def idle(cluster: Cluster) -> set[int]:
+    return {node.id for node in cluster.nodes if not node.serves}
+
+
+def terms(cluster: Cluster) -> list[tuple[int, int, int]]:
+    return [(node.id, replica.id, replica.term) for node in cluster.nodes for replica in node.host.replicas]
+
+
+def play_cut(
+    excluded: set[int], *, lost: Pairs = (), blocked: Pairs = (), restart: int = 0, nodes: int = 3, observers: int = 0
+) -> None:
+    """Node 1 is the controller, and nodes 2 and 3 lead a shard each."""
+
+    async def scene(cluster: Cluster) -> None:
+        voting = range(1, nodes - observers + 1)
+        await until(lambda: len(cluster[1].host.meta.members.voters) == len(voting))
+        await cluster.lead(1, 2)
+        await cluster.lead(2, 3)
+        staying = [await cluster.session(node) for node in voting if node not in {*excluded, restart}]
+        cluster.world.cut.update(lost)
+        cluster.world.blocked.update(blocked)
+        if restart:
+            await cluster.crash(restart)
+            cluster[restart].start()
+        assert await judge_cut(cluster.world, cluster.nodes, voting) == []
+        assert idle(cluster) == excluded
+        assert [await client.outcome("SELECT 1") for client in staying] == ["ok"] * len(staying)
+
+    run_scene(scene, nodes=nodes, observers=observers)
+
+
+CUTS: dict[str, tuple[set[int], dict[str, Any]]] = {
+    "a leader and the controller": ({2}, {"lost": both((1, 2))}),
+    "two other nodes": ({3}, {"lost": both((2, 3))}),
+    "a node starts behind a cut": ({3}, {"lost": both((2, 3)), "restart": 3}),
+    "a node cannot connect to the controller": ({2}, {"blocked": [(2, 1)]}),
+    "the controller cannot connect to a node": ({2}, {"blocked": [(1, 2)]}),
+    "the controller connects to nobody": ({1}, {"blocked": [(1, 2), (1, 3)]}),
+    "a node hears nobody": ({2}, {"lost": [(1, 2), (3, 2)]}),
+    "an observer and the controller": ({4}, {"lost": both((1, 4)), "nodes": 4, "observers": 1}),
+    "the controller and two of five": ({1}, {"lost": both((1, 4), (1, 5)), "nodes": 5}),
+    "two pairs of five": ({4, 5}, {"lost": both((2, 4)), "blocked": [(5, 3)], "nodes": 5}),
+}
+
+
+@pytest.mark.parametrize("name", CUTS)
+def test_the_others_go_on_with_their_sessions(name: str) -> None:
+    excluded, how = CUTS[name]
+    play_cut(excluded, **how)
+
+
+def test_an_excluded_node_names_the_link_keeps_its_replicas_and_comes_back() -> None:
+    async def scene(cluster: Cluster) -> None:
+        client = await cluster.session(2)
+        voters = [replica.members for replica in cluster[1].host.replicas]
+        cluster.cut(1, 2)
+        assert await client.outcome("SELECT pg_sleep(10)") in ("57P01", "08006")
+        began = now()
+        with pytest.raises(DatabaseError, match="the link between nodes 1 and 2 is cut") as refusal:
+            await cluster[2].sessions.connected.serving()
+        assert (refusal.value.sqlstate, now()) == ("57P03", began)
+        await asyncio.sleep(2 * DOWN_AFTER_SECONDS)
+        assert [replica.members for replica in cluster[1].host.replicas] == voters
+        assert "the link between nodes 1 and 2 is cut" in [one["event"] for one in cluster[1].controller.events]
+        cluster.heal()
+        await until(lambda: not idle(cluster), 10)
+        assert await unanswered_at(cluster.nodes) == {}
+
+    run_scene(scene, nodes=4)
+
+
+async def only_a_bridge_joins_two_pairs(cluster: Cluster) -> None:
+    """Whichever pair serves, the other one has the majority of a shard."""
+    await until(lambda: len(cluster[1].host.meta.members.voters) == 5)
+    cluster.world.cut.update(both((1, 4), (1, 5), (2, 4), (2, 5)))
+    assert await judge_cut(cluster.world, cluster.nodes, range(1, 6)) == []
+    assert idle(cluster) == {4, 5}
+    assert cluster[1].controller.health.problems == {}
+
+
+def play_bridge() -> None:
+    meta, first, second = founding_shards(2, 3)
+    shards = [meta, replace(first, voters=(4, 5, 1)), replace(second, voters=(1, 2, 4))]
+    run_scene(only_a_bridge_joins_two_pairs, nodes=5, shards=shards)
+
+
+def test_replication_takes_a_detour() -> None:
+    play_bridge()
+
+
+def test_an_excluded_node_serves_when_the_other_end_of_its_link_is_lost() -> None:
+    async def scene(cluster: Cluster) -> None:
+        cluster.cut(2, 3)
+        await until(lambda: idle(cluster) == {3})
+        await cluster.crash(2)
+        await asyncio.sleep(8)
+        assert await unanswered_at([cluster[1], cluster[3]]) == {}
+
+    run_scene(scene)
+
+
+async def a_link_flaps(cluster: Cluster) -> None:
+    cluster.cut(2, 3)
+    await until(lambda: idle(cluster) == {3})
+    for _ in range(2):
+        cluster.heal()
+        await asyncio.sleep(4)
+        assert idle(cluster) == {3}, "it flaps"
+        cluster.cut(2, 3)
+        await asyncio.sleep(3)
+        assert await unanswered_at(cluster.nodes[:2]) == {}
+
+
+async def a_node_stalls(cluster: Cluster) -> None:
+    instances = [node.instance for node in cluster.nodes]
+    for _ in range(2):
+        cluster.pause(3)
+        await asyncio.sleep(3.2)
+        cluster.resume(3)
+        await asyncio.sleep(1)
+    assert [node.instance for node in cluster.nodes] == instances, "a stall has cost a term"
+
+
+async def the_controller_hears_no_reports(cluster: Cluster) -> None:
+    await cluster.lead(1, 2)
+    await until(lambda: cluster[1].controller.sight_of(1).leader == 2)
+    before, held = terms(cluster), cluster.hold("poll", count=None)
+    await asyncio.sleep(2.8)
+    held.release()
+    await asyncio.sleep(1)
+    assert terms(cluster) == before, "leaders have moved"
+
+
+@pytest.mark.parametrize("scene", [a_link_flaps, a_node_stalls, the_controller_hears_no_reports])
+def test_nothing_changes_without_need(scene: Any) -> None:
+    run_scene(scene)
+
+
+@pytest.mark.parametrize(("seed", "nodes"), [(2, 3), pytest.param(1, 5, marks=pytest.mark.slow)])
+def test_random_cuts_beside_clients(seed: int, nodes: int) -> None:
+    report = simulate(seed, minutes=0.01, workload="register", nodes=nodes, cutting=True)
+    assert (report.violations, report.faults) == ([], 1)
+
+
+def cut_of(name: str) -> Callable[[], None]:
+    return lambda: play_cut(CUTS[name][0], **CUTS[name][1])
+
+
+UNNOTICED = (LinkWatch._others, "not self._host.gate.allows(PROBE.since)", "True")
+"""Nobody probes, as in release 0.3.0."""
+MUTANTS = {
+    "no probes, and a leader without timestamps": (UNNOTICED, cut_of("a leader and the controller"), "no progress"),
+    "no probes, and two nodes apart": (UNNOTICED, cut_of("two other nodes"), "no progress"),
+    "no probes, and a start behind a cut": (UNNOTICED, cut_of("a node starts behind a cut"), "no progress"),
+    "an excluded node keeps its shards": (
+        (LinkWatch._hand_over, "if not self.excluded:", "if True:"),
+        cut_of("a leader and the controller"),
+        "no progress",
+    ),
+    "no detours": ((LinkTable.detours, "if not self.own.distrusted:", "if True:"), play_bridge, "no progress"),
+    "no probation": (
+        (_Record.distrusted, "self.worked < self.probation", "self.worked < min(1, self.probation)"),
+        lambda: run_scene(a_link_flaps),
+        "it flaps",
+    ),
+    "silence counts although the other node makes no rounds": (
+        (LinkTable.end_round, "report.round != record.seen_round", "True"),
+        lambda: run_scene(a_node_stalls),
+        "a stall has cost a term",
+    ),
+    "a leader that is not heard has to hand over": (
+        (leaders.transfers_of, " or leader not in view.sight.alive", ""),
+        lambda: run_scene(the_controller_hears_no_reports),
+        "leaders have moved",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_broken_build_is_noticed(name: str) -> None:
+    mutant, play, words = MUTANTS[name]
+    with mutated(*mutant), pytest.raises(AssertionError, match=words):
+        play()
