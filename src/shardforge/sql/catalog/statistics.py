@@ -15,6 +15,9 @@ from shardforge.keys import meta_key
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.storage.rows.rowcodec import RowCodec
 
+BLOCK_BYTES: Final = 8192
+"""The unit in which PostgreSQL tells sizes."""
+
 
 class ColumnStatistics(msgspec.Struct, frozen=True):
     """The values of one column. Keys are those of `keys.key_encoder` for the column alone, ascending, NULLs last."""
@@ -92,6 +95,12 @@ class DatabaseStatistics:
         """The rows of a table by its statistics, or as an older release has counted them; -1: they are not known."""
         found = self.of(table)
         return table.row_estimate if found is None else found.rows
+
+    def blocks_of(self, table: Table) -> int:
+        """About how many blocks the values of a table would fill; 0 only if it is not known to have rows."""
+        found, rows = self.of(table), self.rows_of(table)
+        width = 0 if found is None else sum(column.width for column in found.columns.values())
+        return 0 if rows <= 0 else int(rows * width) // BLOCK_BYTES + 1
 
     def renewed(
         self, statistics: Mapping[int, TableStatistics], table_of: Callable[[int], Table | None], *, committed: bool

@@ -25,11 +25,11 @@ _TEXT: Final = re.compile(r"\s*+\(\s*+(\d{1,4300}+)\s*+,\s*+(\d{1,4300}+)\s*+\)\
 
 @total_ordering
 class Tid:
-    """A row's place. `key` is empty where the number says it all."""
+    """A row's place. `key` is empty where the number says it all, and None in a value that was not read from a row."""
 
     __slots__ = ("key", "number")
 
-    def __init__(self, number: int, key: bytes = b"") -> None:
+    def __init__(self, number: int, key: bytes | None = None) -> None:
         self.number = number
         self.key = key
 
@@ -41,7 +41,9 @@ class Tid:
         )
 
     def __lt__(self, other: Tid) -> bool:
-        return (self.number, self.key) < (other.number, other.key)
+        if self.number == other.number and self.key and other.key:
+            return self.key < other.key
+        return self.number < other.number
 
     def __hash__(self) -> int:
         return hash(self.number)
@@ -50,7 +52,7 @@ class Tid:
 def tid_of(key: bytes, number: int | None) -> Tid:
     """The place of a row with this key, and with this row number or integer key, if it has one."""
     if number is not None and 0 <= number <= NUMBER_MAX:
-        return Tid(number)
+        return Tid(number, b"")
     return Tid(int.from_bytes(blake2b(key, digest_size=6).digest(), "big"), key)
 
 

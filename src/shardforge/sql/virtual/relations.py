@@ -192,6 +192,7 @@ def pg_class(ctx: VirtualContext) -> Iterator[Record]:
                 relhassubclass=bool(relation.partitions) or has_children(relation),
                 relispopulated=relation.populated,
                 relhasrules=relation.query is not None or bool(relation.rules),
+                relpages=ctx.snapshot.statistics.blocks_of(relation),
                 reltuples=ctx.snapshot.statistics.rows_of(relation),
                 relhasindex=bool(indexes),
                 relnatts=len(live(relation)),

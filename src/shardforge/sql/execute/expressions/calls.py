@@ -202,6 +202,11 @@ def _null_if(expression: tree.NullIf, layout: Layout) -> Function:
     return null_if
 
 
+def _tid_less(_context: Any, first: Any, second: Any) -> bool:
+    """In a comparison of rows a ctid breaks ties. That is no range of blocks, which the operator `<` refuses."""
+    return bool(first < second)
+
+
 @compiles(tree.RowCompare)
 def _row_compare(expression: tree.RowCompare, layout: Layout) -> Function:
     pairs = []
@@ -210,7 +215,7 @@ def _row_compare(expression: tree.RowCompare, layout: Layout) -> Function:
             (
                 compile_expression(left, layout),
                 compile_expression(right, layout),
-                comparer_of(less, left.type, right.type),
+                _tid_less if left.type == oids.TID else comparer_of(less, left.type, right.type),
                 comparer_of(equal, left.type, right.type),
             )
         )

@@ -8,8 +8,10 @@ from __future__ import annotations
 import operator
 from typing import Final
 
+from shardforge.errors import unsupported
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.tid import Tid
 
 _SESSIONS: Final = 10
 """Bits of a transaction's number that tell sessions apart which began one in the same microsecond."""
@@ -44,11 +46,38 @@ def current_transaction_if_assigned(context: EvalContext) -> int | None:
     return current_transaction(context) if wrote or session.numbered_us == context.transaction_us else None
 
 
+def _check_bound(low: Tid, high: Tid) -> None:
+    """Raises: 0A000 if a row's ctid is to be below a value that was not read from a row.
+
+    Tools that copy a table by ranges of blocks take the last block from the table's size. Rows lie beyond that block
+    here, and would be missed. A lower bound alone, as in paging by `ctid > $1 ORDER BY ctid`, leaves no row out.
+    """
+    if low.key is not None and high.key is None:
+        hint = "A ctid is not a place in a file here. Divide the table by its primary key instead."
+        raise unsupported("a range of ctid with an upper bound", hint=hint)
+
+
+@implements("tidlt")
+def tid_less(low: Tid, high: Tid) -> bool:
+    """`low < high`."""
+    _check_bound(low, high)
+    return low < high
+
+
+@implements("tidle")
+def tid_at_most(low: Tid, high: Tid) -> bool:
+    """`low <= high`."""
+    _check_bound(low, high)
+    return not high < low
+
+
 implements("xid_age", "mxid_age")(lambda xid: 0)
 implements("xideqint4")(operator.eq)
 implements("xidneqint4")(operator.ne)
-for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
-    implements(f"tid{_name}")(getattr(operator, _name))
+implements("tideq")(operator.eq)
+implements("tidne")(operator.ne)
+implements("tidgt")(lambda high, low: tid_less(low, high))
+implements("tidge")(lambda high, low: tid_at_most(low, high))
 implements("tidlarger")(max)
 implements("tidsmaller")(min)
 implements("bttidcmp")(lambda one, other: (one > other) - (one < other))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError
 from shardforge.keys import meta_key, prefix_end
@@ -12,6 +12,7 @@ from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.statistics import BLOCK_BYTES
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage.estimation import Amount
 from shardforge.txn.store import Store
@@ -19,8 +20,6 @@ from shardforge.txn.store import Store
 if TYPE_CHECKING:
     from shardforge.txn.past.store import PastStore
 
-SEQUENCE_BYTES: Final = 8192
-"""The size that PostgreSQL reports for any sequence."""
 DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
 
 
@@ -40,7 +39,7 @@ class Sizes:
         if isinstance(found, IndexRelation):
             return 0 if found.index.primary else self._index(found.table, found.index)
         if isinstance(found, SequenceDescriptor):
-            return SEQUENCE_BYTES
+            return BLOCK_BYTES
         return None if found is None else 0
 
     def indexes(self, oid: int) -> int | None:
@@ -87,7 +86,8 @@ class Sizes:
         return wait_here(amount_in(self._coordinator, [(start, prefix_end(start))])).bytes
 
     def _index(self, table: Table, index: Index) -> int:
-        return self._entries(table, index).bytes
+        """In whole blocks, since whoever divides the size by that of a block takes 0 for an empty table."""
+        return -(-self._entries(table, index).bytes // BLOCK_BYTES) * BLOCK_BYTES
 
     def _entries(self, table: Table, index: Index) -> Amount:
         space = IndexSpace(table, index)
