@@ -58,7 +58,8 @@ def fits(into: Insertion) -> bool:
     """Whether a worker can read the rows of such a COPY: they are what is sent, and what is known before."""
     table, form = into.table, into.form
     return not (
-        (form.binary and (not into.columns or into.context.eval.settings.client_encoding != UTF8))
+        not into.columns
+        or (form.binary and into.context.eval.settings.client_encoding != UTF8)
         or form.header_match
         or form.encoding != UTF8
         or form.force_null

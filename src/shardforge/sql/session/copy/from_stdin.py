@@ -58,7 +58,9 @@ class CopyIn:
         self._readers = [_reader(column, form, context.eval.settings) for column in columns]
         self._form = form
         self._stream = _stream_reader(form, len(columns))
-        self._fields: Callable[[Item], Sequence[Any]] = _itself if form.binary else field_reader(form)
+        self._fields: Callable[[Item], Sequence[Any]] = (
+            _itself if form.binary else field_reader(form) if columns else _no_fields
+        )
         self._header_due = form.header
         self._rows: list[tuple[Any, ...]] = []
         self._held: list[Item] = []
@@ -159,7 +161,7 @@ class CopyIn:
         readers = self._readers
         try:
             records = list(map(self._fields, items))
-            if set(map(len, records)) != {len(readers)}:
+            if not readers or set(map(len, records)) != {len(readers)}:
                 return False
             columns = [
                 [None if f is None else read(f) for f in column] if None in column else list(map(read, column))
@@ -274,6 +276,11 @@ def _stream_reader(form: CopyFormat, width: int) -> LineReader | BinaryReader:
 
 def _itself(item: Item) -> Sequence[Any]:
     return item  # type: ignore[no-any-return]
+
+
+def _no_fields(line: Item) -> Sequence[Any]:
+    """A row without columns is an empty line. Anything else is a field too many."""
+    return [line] if line else []
 
 
 def _cut(text: str) -> str:

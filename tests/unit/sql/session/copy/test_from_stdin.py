@@ -105,3 +105,16 @@ def test_one_piece_of_many_rows_lets_others_run_after_each_portion() -> None:
     finally:
         yielding.use(None)
     assert turns >= 20, "a node that is busy for long sends no heartbeats"
+
+
+@pytest.mark.parametrize("form", ["text", "csv"])
+async def test_an_empty_line_is_a_row_of_a_table_without_columns(form: str) -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t ()")
+        session.begin_statement(command := f"COPY t FROM STDIN (FORMAT {form})")
+        copy = (await session.run(session.prepare(command), ())).copy_in
+        await copy.feed(b"\n\n")
+        assert await copy.finish() == "COPY 2"
+        with pytest.raises(QueryError, match="extra data"):
+            await copy.feed(b"x\n")
