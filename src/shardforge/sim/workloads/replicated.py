@@ -176,7 +176,11 @@ class Subscriber(_Published):
             await session.execute("SELECT pg_create_logical_replication_slot('sent', 'pgoutput')")
 
     async def step(self, client: Client) -> None:
-        """The first client subscribes, and then looks at the other database."""
+        """The first client subscribes, and then looks at the other database. The second also rewrites a table."""
+        if client.number == 1 and client.random.random() < 0.1:
+            rewrite = f"ALTER TABLE sent_accounts ALTER balance TYPE {client.random.choice(('int', 'bigint'))}"
+            await client.attempt(lambda session: session.execute(rewrite))
+            return
         if client.number:
             await self._write(client)
             return

@@ -22,9 +22,10 @@ async def rows(client, table):
 
 
 class Mirror:
-    def __init__(self, both, source, copy):
+    def __init__(self, both, source, copy, port):
+        """`port` is the source's."""
         self.both, self.source, self.copy = both, source, copy
-        self.connection = f"host=127.0.0.1 port={both.port} user=shardforge dbname=shardforge password=sesame"
+        self.connection = f"host=127.0.0.1 port={port} user=shardforge dbname=shardforge password=sesame"
 
     async def at_both(self, text):
         await self.source.execute(text)
@@ -34,6 +35,12 @@ class Mirror:
         await self.source.execute(f"CREATE PUBLICATION p {published}")
         await self.copy.execute(f"CREATE SUBSCRIPTION s CONNECTION '{self.connection}' PUBLICATION p")
         await self.copied()
+
+    async def unsubscribe(self):
+        """Leave both sides empty."""
+        await self.copy.execute("DROP SUBSCRIPTION IF EXISTS s")
+        await self.source.execute("DROP PUBLICATION IF EXISTS p")
+        await self.at_both("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
 
     async def copied(self):
         await eventually(lambda: self.copy.fetchval("SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel"), True)
@@ -59,8 +66,9 @@ class Mirror:
 
 
 @asynccontextmanager
-async def mirror():
+async def mirror(port=None):
+    """`port`: that of another server, which is to be the source."""
     async with pair() as both:
-        source = await both.connect()
-        await source.execute("CREATE DATABASE copy")
-        yield Mirror(both, source, await both.connect(database="copy"))
+        await (await both.connect()).execute("CREATE DATABASE copy")
+        port = port or both.port
+        yield Mirror(both, await both.connect(port=port), await both.connect(database="copy"), port)

@@ -69,7 +69,7 @@ class SentTable:
         ]
         places = {column.name: writer.position[column.id] for column in table.columns if not column.dropped}
         identity = identity_names(table)
-        self.identified = bool(identity)
+        self.identified = bool(identity) or table.replica_identity == "f"
         self._context, self._form = form.context, b"b" if form.binary else b"t"
         self._fields = [(places[column.name], _writer(column.type_oid, form)) for column in columns]
         self._keys = [column.name in identity for column in columns]

@@ -12,6 +12,7 @@ from typing import Final
 
 from shardforge.errors import DatabaseError, NetworkError, serialization_failure
 from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.replication import positions
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
@@ -29,6 +30,10 @@ PAUSE_SECONDS: Final = 0.02
 """After a commit that the stream has not forced, so that a busy source does not cost a commit for each of its own."""
 STATUS_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 60.0
+_UNSENT: Final = (
+    'subscription "%s" has stored NULL for large values that the source has not sent, in %d new rows of %s.'
+    " With REPLICA IDENTITY FULL the source sends them"
+)
 
 log = logging.getLogger("shardforge.replication")
 
@@ -163,10 +168,14 @@ class Applier:
         if target is None:
             relation = self._relations[oid]
             table = local_table(self._session.catalog, relation.schema, relation.name)
-            if table.id not in self._copied:
+            if not self._is_news(table):  # the table need not have the columns of before its copy
                 return None
             target = self._targets[oid] = Target(self._session, relation, table)
-        return target if self.transaction >= (self._copied[target.table.id] or 0) else None
+        return target
+
+    def _is_news(self, table: Table) -> bool:
+        """Whether a table is subscribed, and its copy lacks this transaction. It then lacks all later ones too."""
+        return table.id in self._copied and self.transaction >= (self._copied[table.id] or 0)
 
     async def _alone(self, change: pgoutput.RowChange) -> None:
         target = self._target(change.relation)
@@ -199,9 +208,7 @@ class Applier:
         catalog = self._session.catalog
         if catalog is not self._catalog:
             self._catalog = catalog
-            self._targets = {
-                k: one for k, one in self._targets.items() if catalog.table_by_id(one.table.id) is one.table
-            }
+            self._targets = {oid: target for oid, target in self._targets.items() if target.is_current(catalog)}
 
     async def _flush(self) -> None:
         self._flushed |= self._changes >= GATHERED_CHANGES or self._bytes >= GATHERED_BYTES
@@ -211,6 +218,9 @@ class Applier:
             if target.missed:
                 name, missed, target.missed = self._subscription.name, target.missed, 0
                 log.warning('subscription "%s" has not found %d rows to change in %s', name, missed, target.table.name)
+            if target.unsent:
+                name, unsent, target.unsent = self._subscription.name, target.unsent, 0
+                log.warning(_UNSENT, name, unsent, target.table.name)
 
     async def _commit(self) -> None:
         await self._flush()

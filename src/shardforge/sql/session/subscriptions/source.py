@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ports import Upstream
@@ -23,8 +23,24 @@ _SETTINGS: Final = (
     " SET row_security = off"
 )
 """Values are written so that they mean the same here, and a policy cannot silently hide rows from the copy."""
+_WITH_IDLE_TIMEOUT: Final = 140000
 _WITH_FILTERS: Final = 150000
 _WITH_GENERATED: Final = 180000
+_DEFINITIONS: Final = """
+    WITH RECURSIVE tree AS (
+        SELECT nspname, relname, c.oid, relfilenode, true AS named
+        FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE (nspname, relname) IN (VALUES {names})
+        UNION ALL
+        SELECT t.nspname, t.relname, c.oid, c.relfilenode, false
+        FROM tree t JOIN pg_inherits ON inhparent = t.oid JOIN pg_class c ON c.oid = inhrelid WHERE relispartition)
+    SELECT nspname, relname, t.oid, relfilenode, attnum, attname, atttypid
+    FROM tree t LEFT JOIN pg_attribute ON named AND attrelid = t.oid AND attnum > 0 AND NOT attisdropped
+    ORDER BY t.oid, attnum"""
+
+Name: TypeAlias = tuple[str, str]
+"""The schema and the name of a table."""
+Definition: TypeAlias = list[list[str | None]]
+"""All that decides what a query of a name reads: the table, its columns, its partitions, and the storage of each."""
 
 
 async def _receiving(instance: Instance, _: None) -> list[Receiving]:
@@ -35,10 +51,10 @@ RECEIVING: Final = Question("receiving", NOTHING, list[Receiving], _receiving)
 
 
 class Copied(NamedTuple):
-    """The columns of a table that the source publishes, and the statement that gives their rows."""
+    """The columns of a table that the source publishes, and the FROM and WHERE clauses of its rows."""
 
     columns: list[str]
-    statement: str
+    clauses: str
 
 
 def local_table(catalog: CatalogSnapshot, schema: str, name: str) -> Table:
@@ -74,7 +90,7 @@ class Source:
         assert instance.upstreams is not None, "a node that writes has them"
         upstream = await instance.upstreams.connect(subscription.connection, subscription.name)
         try:
-            await upstream.rows(_SETTINGS)
+            await upstream.rows(_SETTINGS + "; SET idle_session_timeout = 0" * (upstream.version >= _WITH_IDLE_TIMEOUT))
         except BaseException:
             upstream.close()
             raise
@@ -89,35 +105,47 @@ class Source:
         rows = await self.upstream.rows(f"SELECT pubname FROM pg_publication WHERE pubname IN ({self._publications})")
         return [name for name in self._subscription.publications if [name] not in rows]
 
-    async def tables(self) -> list[tuple[str, str]]:
+    async def tables(self) -> list[Name]:
         """The schemas and names of the published tables."""
         rows = await self.upstream.rows(
             f"SELECT DISTINCT schemaname, tablename FROM pg_publication_tables WHERE pubname IN ({self._publications})"
         )
         return sorted((str(schema), str(name)) for schema, name in rows)
 
+    async def definitions(self, names: Collection[Name]) -> dict[Name, Definition]:
+        """What the catalog says of the tables with these names, as far as they exist. It takes no locks."""
+        listed = ", ".join(f"({quote_literal(schema)}, {quote_literal(name)})" for schema, name in names)
+        found: dict[Name, Definition] = {}
+        for schema, name, *facts in await self.upstream.rows(_DEFINITIONS.format(names=listed)):
+            found.setdefault((str(schema), str(name)), []).append(facts)
+        return found
+
+    async def has_past_catalogs(self) -> bool:
+        """Whether a transaction reads the catalog as of its snapshot, as in PostgreSQL. A cluster shows the newest."""
+        return "ShardForge" not in str(await self.upstream.rows("SHOW server_version"))
+
     async def copied(self, schema: str, name: str, left_out: Sequence[str]) -> Copied:
-        """How a table is copied, without some of its columns."""
-        ask, table, version = self.upstream.rows, quote_qualified(schema, name), self.upstream.version
-        oid = f"{quote_literal(table)}::regclass"
-        published = (
-            f"FROM pg_publication_tables WHERE pubname IN ({self._publications})"
-            f" AND schemaname = {quote_literal(schema)} AND tablename = {quote_literal(name)}"
-        )
+        """How a table is copied, without some of its columns. Raises: 55000 if it is not published any more."""
+        version = self.upstream.version
         wanted = "" if version >= _WITH_GENERATED else " AND attgenerated = ''"
-        filters: list[str | None] = []
-        if version >= _WITH_FILTERS:
-            wanted += f" AND attname IN (SELECT unnest(attnames) {published})"
-            filters = [text for (text,) in await ask(f"SELECT rowfilter {published}")]
-        rows = await ask(
-            f"SELECT attname FROM pg_attribute WHERE attrelid = {oid} AND attnum > 0 AND NOT attisdropped{wanted}"
-            " ORDER BY attnum"
+        wanted += " AND attname = ANY (attnames)" if version >= _WITH_FILTERS else ""
+        rows = await self.upstream.rows(
+            f"SELECT relkind, {'rowfilter' if version >= _WITH_FILTERS else 'NULL'}, attname FROM pg_publication_tables"
+            " JOIN pg_namespace n ON nspname = schemaname"
+            " JOIN pg_class c ON relnamespace = n.oid AND relname = tablename"
+            f" LEFT JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped{wanted}"
+            f" WHERE pubname IN ({self._publications})"
+            f" AND schemaname = {quote_literal(schema)} AND tablename = {quote_literal(name)} ORDER BY attnum"
         )
-        columns = [str(column) for (column,) in rows if column not in left_out]
-        only = "" if await ask(f"SELECT relkind FROM pg_class WHERE oid = {oid}") == [["p"]] else "ONLY "
-        where = " WHERE " + " OR ".join(f"({text})" for text in filters) if filters and all(filters) else ""
-        listed = ", ".join(map(quote_identifier, columns))
-        return Copied(columns, f"COPY (SELECT {listed} FROM {only}{table}{where}) TO STDOUT")
+        if not rows:
+            subscription = quote_identifier(self._subscription.name)
+            hint = f"Publish it again, or run ALTER SUBSCRIPTION {subscription} REFRESH PUBLICATION."
+            raise QueryError(f'the source does not publish a table "{schema}.{name}" any more', "55000", hint=hint)
+        kinds, filters, columns = (list(dict.fromkeys(values)) for values in zip(*rows, strict=True))
+        only = "" if kinds == ["p"] else "ONLY "
+        where = " WHERE " + " OR ".join(f"({text})" for text in filters) if all(filters) else ""
+        sent = [column for column in columns if column is not None and column not in left_out]
+        return Copied(sent, f"FROM {only}{quote_qualified(schema, name)}{where}")
 
     async def create_slot(self, name: str) -> None:
         """Make the slot that keeps the changes from now on."""
@@ -142,6 +170,11 @@ class Source:
         """Read as of an exported snapshot from now on."""
         await self.upstream.rows("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY")
         await self.upstream.rows(f"SET TRANSACTION SNAPSHOT {quote_literal(snapshot)}")
+        await self.upstream.rows("SAVEPOINT unlocked")
+
+    async def unlock(self) -> None:
+        """Let go of the tables that were read since `adopt`, and keep the snapshot."""
+        await self.upstream.rows("ROLLBACK TO unlocked")
 
     async def start(self, position: int) -> None:
         """Begin the stream of the transactions that commit at a position or later."""

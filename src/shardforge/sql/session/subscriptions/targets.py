@@ -2,6 +2,9 @@
 
 Changes are gathered by key, and only each row's net change is made: deletes, then updates, then inserts, each as one
 statement over arrays of texts. What cannot be gathered is applied alone, after all that came before it.
+
+These statements are not the source's, so deferrable constraints are checked only at the commit. Until then two rows may
+have the same deferrable key: it narrows the search for a row, and all the row's values decide.
 """
 
 from __future__ import annotations
@@ -12,9 +15,10 @@ from typing import Any, Final, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.partitions import with_partitions
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.replication.publishing import identity_index
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.replication.pgoutput import DELETE, INSERT, UNCHANGED, Relation, RowChange, Values
@@ -24,6 +28,8 @@ from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types.values import Array
 
 Key: TypeAlias = tuple[Any, ...]
+Column: TypeAlias = tuple[str, str]
+"""The name of a column and that of its type, as they stand in a statement."""
 
 _PLACE: Final = (("tableoid", "oid"), ("ctid", "tid"))
 """The key of a row in a table that has no other."""
@@ -40,24 +46,35 @@ class Target:
         check_columns(catalog, table, names)
         self.relation, self.table = relation, table
         self.name = ("ONLY " if table.partitioning is None else "") + quote_qualified(relation.schema, relation.name)
-        self.fires = any(t.enabled in "RA" for one in with_partitions(catalog, table) for t in one.triggers)
+        self._parts = list(with_partitions(catalog, table))
+        self.fires = any(t.enabled in "RA" for one in self._parts for t in one.triggers)
         """Whether triggers look at the changes, and so must see them in their order."""
         self.missed = 0
         """How many rows were to be updated or deleted, and were not there."""
+        self.unsent = 0
+        """How many new rows have come without a large value."""
         self._session = session
+        self._deferrable = [index.constraint_oid for one in self._parts for index in one.indexes if index.deferrable]
         own, reader = {one.name: one for one in table.columns if not one.dropped}, Reader(catalog, (), session.settings)
         self._columns = [(quote_identifier(name), reader.type_name(own[name].type_oid)) for name in names]
         self._written = [place for place, name in enumerate(names) if own[name].generated is None]
         self._keys = [place for place, column in enumerate(relation.columns) if column.identifies]
-        if relation.identity == "f":  # any key of ours finds the row, and does so quickly
-            index = identity_index(table) or table.indexes[0]
-            wanted = {part.column_id for part in index.columns}
-            self._keys = [place for place, name in enumerate(names) if own[name].id in wanted]
-            self._keys = self._keys if len(self._keys) == len(wanted) else []
+        self._whole = relation.identity == "f"
+        """Whether the source names a row by all its values."""
+        sent = [own[name].id for name in names]
+        if self._whole:  # any key of ours finds the row, and does so quickly
+            self._keys = _places_in(sent, identity_index(table) or table.indexes[0])
+        loose = (_places_in(sent, index) for index in table.indexes if index.deferrable and index.admits_once)
+        self._narrowing = next(filter(None, loose), [])
+        """The columns of a deferrable key, for a table that has no other."""
         self._prepared: dict[str, Prepared] = {}
         self._deletes: dict[Key, None] = {}
         self._updates: dict[Key, Values] = {}
         self._inserts: dict[Key | int, Values] = {}
+
+    def is_current(self, catalog: CatalogSnapshot) -> bool:
+        """Whether the table and its partitions are still defined as they were."""
+        return all(catalog.table_by_id(one.id) is one for one in self._parts)
 
     def key_text(self, change: RowChange) -> str:
         """The row of a change, for messages."""
@@ -79,6 +96,8 @@ class Target:
                 inserts[len(inserts)] = new
             return kind == INSERT
         key = self._key(old or new or [])
+        if self._whole and old is not None and inserts.get(key, old) != old:
+            return False  # two rows have this key at the source, which the insert's conflict will tell
         if new is None:
             if inserts.pop(key, None) is None:
                 updates.pop(key, None)
@@ -101,7 +120,7 @@ class Target:
         deletes, updates, inserts = self._deletes, self._updates, self._inserts
         self._deletes, self._updates, self._inserts = {}, {}, {}
         if deletes:
-            await self._delete(list(deletes))
+            await self._delete(self._columns_at(self._keys), list(deletes))
         alike: dict[tuple[int, ...], list[Key]] = defaultdict(list)
         others = tuple([place for place in self._written if place not in self._keys])
         for key, row in updates.items():
@@ -109,7 +128,7 @@ class Target:
             alike[places].append((*key, *[row[place] for place in places]))
         for places, rows in alike.items():
             if places:
-                await self._update(places, rows)
+                await self._update(self._columns_at(self._keys), places, rows)
         if inserts:
             await self._insert(inserts.values())
 
@@ -119,53 +138,62 @@ class Target:
         if kind == INSERT:
             await self._insert([new or []])
             return
-        key = self._key(old or new or []) if self._keys else await self._place_of(old)
-        if key is None:
+        if self._keys:
+            columns, key = self._columns_at(self._keys), self._key(old or new or [])
+        else:
+            columns, key = await self._place_of(old)
+        if not key:
             self.missed += 1
         elif kind == DELETE or new is None:
-            await self._delete([key])
-        else:
-            places = [place for place in self._written if new[place] is not UNCHANGED]
-            await self._update(places, [(*key, *[new[place] for place in places])])
+            await self._delete(columns, [key])
+        elif places := [place for place in self._written if new[place] is not UNCHANGED]:
+            await self._update(columns, places, [(*key, *[new[place] for place in places])])
 
     # ---- statements ------------------------------------------------------------------------------
 
-    async def _place_of(self, old: Values | None) -> Key | None:
-        """One of the rows with these values. Texts are compared, as some types have no equality."""
+    def _columns_at(self, places: Sequence[int]) -> list[Column]:
+        return [self._columns[place] for place in places]
+
+    async def _place_of(self, old: Values | None) -> tuple[list[Column], Key]:
+        """Columns that single out one of the rows with these values, and its key in them; empty if there is none."""
         if old is None:
             raise QueryError(f'publisher did not send the replica identity of table "{self.relation.name}"', "55000")
-        columns = [self._columns[place] for place in self._written]
-        same = (f"t.{name}::text IS NOT DISTINCT FROM {cast}::text" for name, cast in _casts(columns))
+        indexed = [place for place in self._narrowing if old[place] is not None]
+        columns, key = self._columns_at(indexed), [old[place] for place in indexed]
+        casts = _casts([*columns, *self._columns_at(self._written)])
+        same = [f"t.{name} = {cast}" for name, cast in casts[: len(key)]]
+        # Texts are compared, as some types have no equality.
+        same += [f"t.{name}::text IS NOT DISTINCT FROM {cast}::text" for name, cast in casts[len(key) :]]
         text = (
-            f"SELECT t.tableoid::text, t.ctid::text FROM {self.name} t, {_arrays(len(columns))}"
-            f" WHERE {' AND '.join(same)} LIMIT 1"
+            f"SELECT t.tableoid::text, t.ctid::text FROM {self.name} t, {_arrays(len(casts))}"
+            f" WHERE {' AND '.join(same) or 'true'} LIMIT 1"
         )
-        rows, _ = await self._run(text, [[old[place] for place in self._written]])
-        return tuple(rows[0]) if rows else None
+        rows, _ = await self._run(text, [[*key, *[old[place] for place in self._written]]])
+        return [*columns, *_PLACE], (*key, *rows[0]) if rows else ()
 
-    def _key_columns(self) -> Sequence[tuple[str, str]]:
-        return [self._columns[place] for place in self._keys] or _PLACE
-
-    async def _delete(self, keys: list[Key]) -> None:
-        columns = self._key_columns()
-        same = " AND ".join(f"t.{name} = {cast}" for name, cast in _casts(columns))
-        _, count = await self._run(f"DELETE FROM {self.name} t USING {_arrays(len(columns))} WHERE {same}", keys)
+    async def _delete(self, by: Sequence[Column], keys: list[Key]) -> None:
+        same = " AND ".join(f"t.{name} = {cast}" for name, cast in _casts(by))
+        _, count = await self._run(f"DELETE FROM {self.name} t USING {_arrays(len(by))} WHERE {same}", keys)
         self.missed += max(len(keys) - count, 0)
 
-    async def _update(self, places: Sequence[int], rows: list[Key]) -> None:
+    async def _update(self, by: Sequence[Column], places: Sequence[int], rows: list[Key]) -> None:
         """Each row has its key, and then the values of some columns."""
-        keys = self._key_columns()
-        casts = _casts([*keys, *(self._columns[place] for place in places)])
-        same = " AND ".join(f"t.{name} = {cast}" for name, cast in casts[: len(keys)])
-        assigned = ", ".join(f"{name} = {cast}" for name, cast in casts[len(keys) :])
+        casts = _casts([*by, *self._columns_at(places)])
+        same = " AND ".join(f"t.{name} = {cast}" for name, cast in casts[: len(by)])
+        assigned = ", ".join(f"{name} = {cast}" for name, cast in casts[len(by) :])
         _, count = await self._run(f"UPDATE {self.name} t SET {assigned} FROM {_arrays(len(casts))} WHERE {same}", rows)
         self.missed += max(len(rows) - count, 0)
 
     async def _insert(self, rows: Collection[Values]) -> None:
-        casts = _casts([self._columns[place] for place in self._written])
-        names, values = (", ".join(part) for part in zip(*casts, strict=True))
-        table = self.name.removeprefix("ONLY ")
-        text = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {values} FROM {_arrays(len(casts))}"
+        # An update that brings a row into a row filter comes as an insert, without the large values that it has left
+        # alone. PostgreSQL's subscriber stores NULL for them too.
+        if unsent := sum(UNCHANGED in row for row in rows):
+            self.unsent += unsent
+            rows = [[None if value is UNCHANGED else value for value in row] for row in rows]
+        casts = _casts(self._columns_at(self._written))
+        names, values = ", ".join(name for name, _ in casts), ", ".join(cast for _, cast in casts)
+        into = self.name.removeprefix("ONLY ") + (f" ({names})" if casts else "")
+        text = f"INSERT INTO {into} OVERRIDING SYSTEM VALUE SELECT {values} FROM {_arrays(len(casts))}"
         whole = len(casts) == len(self._columns)
         await self._run(text, rows if whole else [[row[place] for place in self._written] for row in rows])
 
@@ -179,9 +207,10 @@ class Target:
             if len(self._prepared) >= STATEMENTS_MAX:
                 self._prepared.clear()
             prepared = self._prepared[text] = session.prepare_parsed(statement)
-        found, tag = await session.fetch_all(
-            await session.run(prepared, [Array(one) for one in zip(*rows, strict=True)])
-        )
+        if self._deferrable:
+            session.context().deferral.set_some(self._deferrable, deferred=True)
+        arrays = [Array(one) for one in zip(*rows, strict=True)] or [Array((None,) * len(rows))]
+        found, tag = await session.fetch_all(await session.run(prepared, arrays))
         return found, int(tag.rpartition(" ")[2])
 
 
@@ -196,11 +225,19 @@ async def truncate(session: Session, targets: Sequence[Target], *, restart: bool
     await session.execute(f"TRUNCATE {', '.join(names)}{' RESTART IDENTITY' * restart}")
 
 
-def _casts(columns: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
+def _places_in(sent: Sequence[int], index: Index) -> list[int]:
+    """Where the columns of an index stand among those that are sent, by their attnums; nowhere unless all do."""
+    wanted = {part.column_id for part in index.columns}
+    return [place for place, attnum in enumerate(sent) if attnum in wanted] if wanted <= set(sent) else []
+
+
+def _casts(columns: Sequence[Column]) -> list[tuple[str, str]]:
     """The name of each column, and its value in the row `u` of `_arrays`."""
     return [(name, f"u.c{place}::{type_name}") for place, (name, type_name) in enumerate(columns)]
 
 
 def _arrays(count: int) -> str:
+    """The rows `u` of the parameters. Rows without columns come as one array of NULLs."""
+    count = count or 1
     arrays = ", ".join(f"${place + 1}::text[]" for place in range(count))
     return f"unnest({arrays}) u ({', '.join(f'c{place}' for place in range(count))})"

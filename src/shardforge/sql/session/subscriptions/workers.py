@@ -127,11 +127,13 @@ class Worker:
         self._step = None
         while True:
             copied = await positions.subscribed_tables(session.coordinator, subscription.id)
-            waiting = [session.catalog.table_by_id(oid) for oid, position in copied.items() if position is None]
-            if not any(waiting):
+            catalog = session.catalog
+            found = [catalog.table_by_id(oid) for oid, position in copied.items() if position is None]
+            if not (waiting := {catalog.qualified_name(table): table for table in found if table is not None}):
                 break
             self._step = FirstCopy(instance, subscription, self._session)
-            await self._step.run([table for table in waiting if table is not None])
+            await self._step.run(waiting)
+            await self._store_error(None)
         self._step = None
         with closing(await Source.connect(instance, subscription)) as source:
             applier = self._step = Applier(session, subscription, source, copied, self._careful_until)
@@ -159,18 +161,20 @@ class Worker:
         if text != self._told:
             log.warning('subscription "%s" %s: %s', subscription.name, "is stopped" if stops else "tries again", text)
             self._told = text
+        await self._store_error(text)
+        if stops:
+            session = self._session()
+            await followed_by(session.execute(f"ALTER SUBSCRIPTION {self._name} DISABLE"), session.close)
+        return stops
 
+    async def _store_error(self, text: str | None) -> None:
         async def store(transaction: Transaction) -> None:
-            key = positions.applied_key(subscription.id)
+            key = positions.applied_key(self._subscription.id)
             applied = positions.decode_applied((await transaction.claim(key))[1])
             if applied.error != text:
                 transaction.put(key, positions.encode(replace(applied, error=text)))
 
         await transact(self._instance.store.coordinator, store)
-        if stops:
-            session = self._session()
-            await followed_by(session.execute(f"ALTER SUBSCRIPTION {self._name} DISABLE"), session.close)
-        return stops
 
     @property
     def _name(self) -> str:
@@ -181,8 +185,9 @@ class Worker:
         step, said = self._step, " ".join(filter(None, (f"{error.message}.", error.detail, error.hint)))
         if isinstance(error, NetworkError):
             return positions.NO_SOURCE + said
-        if step is not None and step.failed_at:
-            said = f"{'conflict' if error.sqlstate.startswith('23') else 'error'} in {step.failed_at}: {said}"
+        # A deferred check fails at the commit, where only the error knows its table.
+        if place := (step and step.failed_at) or (error.table and f'table "{error.schema}.{error.table}"'):
+            said = f"{'conflict' if error.sqlstate.startswith('23') else 'error'} in {place}: {said}"
         if not stops:
             return said
         said += f" Change or delete what is in the way here, then run ALTER SUBSCRIPTION {self._name} ENABLE."
