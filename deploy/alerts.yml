@@ -8,6 +8,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer."
+      - alert: ShardForgeAllNodesDown
+        # The other alerts need a node's own metrics. With service discovery, the targets go away with the nodes.
+        expr: max by (job) (up{job=~"shardforge.*"}) == 0 or absent(up{job=~"shardforge.*"})
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: 'No node of {{ or $labels.job "ShardForge" }} answers.'
       - alert: ShardForgeNodeNotReady
         expr: shardforge_ready == 0
         for: 1m
@@ -64,3 +71,47 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Many logins to {{ $labels.job }} fail. error.log has their addresses."
+  # Only the controller has these metrics. The rules drop its instance, so that an alert outlasts a change of controller.
+  - name: shardforge-replication
+    rules:
+      - alert: ShardForgeSlotInactive
+        expr: max by (job, database, slot) (shardforge_slot_active) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nobody reads slot {{ $labels.slot }} of {{ $labels.job }}, which keeps the old versions of all rows."
+      - alert: ShardForgeSlotBehind
+        expr: max by (job, database, slot) (shardforge_slot_behind_seconds) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Slot {{ $labels.slot }} of {{ $labels.job }} is {{ $value | humanizeDuration }} behind."
+      - alert: ShardForgeSlotNearlyLost
+        expr: min by (job, database, slot) (shardforge_slot_remaining_seconds < shardforge_slot_behind_seconds)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Slot {{ $labels.slot }} of {{ $labels.job }} is given up in {{ $value | humanizeDuration }}."
+      - alert: ShardForgeSlotLost
+        expr: max by (job, database, slot) (shardforge_slot_lost) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Slot {{ $labels.slot }} of {{ $labels.job }} was given up. Drop it, and copy the tables again."
+      - alert: ShardForgeSubscriptionStopped
+        expr: max by (job, database, subscription) (shardforge_subscription_enabled) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.job }} is disabled, and its source keeps its log. See pg_stat_subscription."
+      - alert: ShardForgeSubscriptionFails
+        expr: sum by (job, database, subscription) (increase(shardforge_subscription_errors_total[3m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.job }} fails again and again. See pg_stat_subscription."
+      - alert: ShardForgeSubscriptionBehind
+        expr: max by (job, database, subscription) (shardforge_subscription_lag_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.job }} is {{ $value | humanizeDuration }} behind."

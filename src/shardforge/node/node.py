@@ -41,6 +41,7 @@ from shardforge.node.metrics import MetricValues, NodeMetrics
 from shardforge.node.monitoring import Monitoring
 from shardforge.node.public import cluster_of
 from shardforge.node.reloading import Reloader
+from shardforge.node.replication_metrics import replication_metrics
 from shardforge.node.reports import AddressBook
 from shardforge.node.space import DiskWatch
 from shardforge.node.term import TermRunner
@@ -360,7 +361,8 @@ class Node:
         if self.serving is None or self._reloader is None:
             return {}
         own = {**self._reloader.figures(), "ready": int(self.sessions.ready)}
-        return {**own, **self.serving.following.figures(), **({} if self.store is None else self.store.metrics())}
+        stored = {} if self.store is None else self.store.metrics()
+        return {**own, **self.serving.following.figures(), **stored, **replication_metrics(self.serving.term)}
 
     def _use_certificates(self, certificates: Certificates) -> None:
         if self.network is not None and self.server is not None:

@@ -52,6 +52,45 @@ def test_a_file_passes_its_linter(line: str) -> None:
     check(*line.split())
 
 
+BEHIND, REMAINING = "shardforge_slot_behind_seconds", "shardforge_slot_remaining_seconds"
+SCENES = [
+    ({'up{instance="a"}': "1+0x40", 'up{instance="b"}': "0+0x40"}, {"NodeDown"}),
+    ({'up{instance="a"}': "0+0x40", 'up{instance="b"}': "0+0x40"}, {"NodeDown", "AllNodesDown"}),
+    ({'up{instance="a"}': "1 1 stale"}, {"AllNodesDown"}),
+    ({"shardforge_slot_active": "1+0x40", BEHIND: "5+0x40", REMAINING: "9000+0x40"}, set()),
+    (
+        {"shardforge_slot_active": "0+0x40", BEHIND: "4000+60x40", REMAINING: "80000-60x40"},
+        {"SlotInactive", "SlotBehind"},
+    ),
+    ({BEHIND: "400+0x40", REMAINING: "200+0x40"}, {"SlotNearlyLost"}),
+    ({"shardforge_slot_lost": "0+0x39 1"}, {"SlotLost"}),
+    ({"shardforge_subscription_enabled": "0+0x40"}, {"SubscriptionStopped"}),
+    ({"shardforge_subscription_enabled": "1+0x40", "shardforge_subscription_errors_total": "0+0x37 3 3 3"}, set()),
+    ({"shardforge_subscription_errors_total": "0+12x40"}, {"SubscriptionFails"}),
+    ({"shardforge_subscription_lag_seconds": "0+60x40"}, {"SubscriptionBehind"}),
+]
+"""The values of some series in 40 minutes, and the alerts that fire then."""
+
+
+def test_alerts_fire_when_they_should_and_only_then(tmp_path: Path) -> None:
+    def case(series: dict[str, str], alerts: set[str]) -> dict[str, object]:
+        named = {'up{instance="a"}': "1+0x40"} | series
+        labelled = {
+            (name if "{" in name else name + "{}").replace("{", '{job="shardforge",'): named[name] for name in named
+        }
+        firing = [{"labels": f'{{alertname="ShardForge{name}"}}', "value": 1} for name in alerts]
+        query = 'max by (alertname) (ALERTS{alertstate="firing"})'
+        return {
+            "interval": "1m",
+            "input_series": [{"series": name, "values": values} for name, values in labelled.items()],
+            "promql_expr_test": [{"expr": query, "eval_time": "40m", "exp_samples": firing}],
+        }
+
+    tests = {"rule_files": [str(DEPLOY / "alerts.yml")], "tests": [case(*scene) for scene in SCENES]}
+    (tmp_path / "alerts.json").write_text(json.dumps(tests))
+    check("promtool", "test", "rules", tmp_path / "alerts.json")
+
+
 def test_the_unit_passes_systemd(tmp_path: Path) -> None:
     unit = tmp_path / "shardforge.service"  # systemd wants the program to be there
     unit.write_text((DEPLOY / unit.name).read_text().replace("/opt/shardforge/bin/shardforge", "/bin/true"))

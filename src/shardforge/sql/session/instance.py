@@ -14,7 +14,8 @@ from shardforge.config.live import LiveConfig
 from shardforge.ids import TxnId
 from shardforge.ports import Clock, Upstreams
 from shardforge.sql.bulk.workers import Workers
-from shardforge.sql.catalog.replication.positions import Receiving
+from shardforge.sql.catalog.replication.positions import Attempts, Receiving
+from shardforge.sql.catalog.replication.slots import SlotState
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.execute.usage import Usage
@@ -142,7 +143,11 @@ class Instance:
     """The background work on statistics."""
     upstreams: Upstreams | None = None
     receiving: dict[int, Receiving] = field(default_factory=dict)
-    """The workers of subscriptions in this process."""
+    """The workers of subscriptions in this process, while they are connected or try to be."""
+    attempts: dict[int, Attempts] = field(default_factory=dict)
+    """The same workers, also between two attempts."""
+    slot_states: list[SlotState] = field(default_factory=list)
+    """The replication slots, while this process is the controller."""
     ends_awaited: list[asyncio.Future[None]] = field(default_factory=list)
     """The futures of those who wait for a session to end."""
     tasks: set[asyncio.Task[None]] = field(default_factory=set)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.replication.descriptors import ACTIONS, Subscription
@@ -15,9 +14,6 @@ from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array, Interval
 from shardforge.sql.virtual.base import Record, reader_of, rows_of
 from shardforge.sql.virtual.indexes import vector
-
-_HEARD_US: Final = 3_000_000
-"""A worker at rest asks its source for a sign of life each second."""
 
 
 @rows_of("pg_publication")
@@ -177,11 +173,7 @@ def pg_stat_subscription(ctx: VirtualContext) -> Iterator[Record]:
         if (one := workers.get(found.id)) is None:
             yield known
             continue
-        behind = (
-            0
-            if one.at_rest and ctx.statement_us - one.received_us < _HEARD_US
-            else max(ctx.statement_us - one.applied_us, 0)
-        )
+        behind = one.lag_us(ctx.statement_us)
         yield known | {
             "pid": one.process_id,
             "received_lsn": one.received or None,
@@ -189,5 +181,5 @@ def pg_stat_subscription(ctx: VirtualContext) -> Iterator[Record]:
             "last_msg_receipt_time": one.received_us or None,
             "latest_end_lsn": one.applied or None,
             "latest_end_time": one.applied_us or None,
-            "lag": Interval(0, 0, behind) if one.applied_us else None,
+            "lag": None if behind is None else Interval(0, 0, behind),
         }

@@ -8,6 +8,7 @@ Positions are those of the source's log.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -18,6 +19,8 @@ from shardforge.txn.coordinator import Coordinator
 
 NO_SOURCE: Final = "no stream from the source: "
 """The errors of the connection begin so. They are over when the stream is back."""
+_HEARD_US: Final = 3_000_000
+"""A worker at rest asks its source for a sign of life each second."""
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -50,6 +53,21 @@ class Receiving(msgspec.Struct):
     at_rest: bool = False
     """Whether all is applied, and the source has said that it has nothing more."""
     copying: list[int] = []
+
+    def lag_us(self, now_us: int) -> int | None:
+        """How old the newest applied state of the source is; None before the stream has told."""
+        if not self.applied_us:
+            return None
+        return 0 if self.at_rest and now_us - self.received_us < _HEARD_US else max(now_us - self.applied_us, 0)
+
+
+@dataclass(slots=True)
+class Attempts:
+    """What the worker of a subscription keeps from one connection to the next."""
+
+    applied_us: int
+    """The last `Receiving.applied_us`, or the time at which the worker began."""
+    errors: int = 0
 
 
 encode: Final = msgspec.msgpack.Encoder().encode

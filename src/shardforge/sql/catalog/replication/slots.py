@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -54,6 +54,14 @@ class Sending(msgspec.Struct):
     flushed: int = 0
     applied: int = 0
     heard_us: int = 0
+
+
+class SlotState(NamedTuple):
+    """A slot as the controller has last seen it."""
+
+    slot: Slot
+    behind_seconds: float
+    active: bool
 
 
 Decision: TypeAlias = Callable[[Slot | None], Awaitable[Slot | None]]

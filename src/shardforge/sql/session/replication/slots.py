@@ -18,7 +18,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.shard.calls import NOTHING
 from shardforge.sql.catalog.replication import slots
-from shardforge.sql.catalog.replication.slots import PLUGIN, SLOTS_MAX, Sending, Slot, all_slots, change_slot
+from shardforge.sql.catalog.replication.slots import PLUGIN, SLOTS_MAX, Sending, Slot, SlotState, all_slots, change_slot
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
@@ -184,6 +184,7 @@ class SessionSlots:
 async def keep_slots(instance: Instance) -> None:
     """At the controller: warn of slots that fall behind, give them up, and drop those that nobody can use."""
     coordinator, warned = instance.store.coordinator, set[tuple[str, Timestamp]]()
+    instance.slot_states = []
     while True:
         await instance.clock.sleep(LOOK_SECONDS)
         leader = coordinator.router.shard_of(slots.PREFIX).leader
@@ -194,6 +195,8 @@ async def keep_slots(instance: Instance) -> None:
                 else mvcc.scan(leader.replica.engine, slots.PREFIX, prefix_end(slots.PREFIX), INFINITY)
             )
             found = [slots.decode_slot(value) for _, _, value in rows]
+            used = {one.slot for process in await SENDING.ask_all(instance, None) for one in process} if found else ()
+            instance.slot_states = [SlotState(slot, _age(instance, slot), slot.name in used) for slot in found]
             limit = instance.config.replication.slot_keep_sec
             behind = {(slot.name, slot.kept) for slot in found if not slot.lost and _age(instance, slot) > limit / 2}
             for name, _ in sorted(behind - warned):

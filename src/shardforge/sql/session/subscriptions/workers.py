@@ -22,6 +22,7 @@ from shardforge.sql.catalog.replication import positions
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication.pgoutput import lsn_text
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
@@ -83,13 +84,22 @@ class Worker:
         self._careful_until = 0
         self._step: FirstCopy | Applier | None = None
         self._told = ""
+        self._attempts = positions.Attempts(instance.clock.wall_us() - UNIX_EPOCH_TO_2000_US)
 
     async def run(self) -> None:
         """Work until this is cancelled."""
+        self._instance.attempts[self._subscription.id] = self._attempts
+        try:
+            await self._attempt_again()
+        finally:
+            del self._instance.attempts[self._subscription.id]
+
+    async def _attempt_again(self) -> None:
         pause = RETRY_SECONDS[0]
         while True:
             state = positions.Receiving(self._subscription.id)
             failure = await self._attempt(state)
+            self._attempts.applied_us = state.applied_us or self._attempts.applied_us
             try:
                 if await self._failed(failure):
                     return
@@ -156,6 +166,7 @@ class Worker:
         if error.sqlstate.startswith(("40", "57")) and not isinstance(error, NetworkError):
             log.info('subscription "%s" begins again: %s', subscription.name, error.message)
             return False
+        self._attempts.errors += 1
         stops = error.sqlstate.startswith("23") or (subscription.disable_on_error and not passing)
         text = self._explained(error, stops=stops)
         if text != self._told:
