@@ -187,17 +187,18 @@ class Session(SessionState):
         return True
 
     async def _abandon(self, transaction: Transaction | None) -> None:
-        if transaction is not None:
-            await transaction.rollback()
-        await self._ended(committed=False)
+        """The tables are unlocked also if this is cancelled while other processes give up the transaction's rows."""
+        if transaction is None:
+            await self._ended(committed=False)
+        else:
+            await followed_by(transaction.rollback(), partial(self._ended, committed=False))
 
     async def rollback(self) -> None:
         """Roll back what is open and end the block."""
         transaction, self._transaction = self._transaction, None
         if transaction is not None:
-            await transaction.rollback()
             self.instance.telemetry.rolled_back(self.database)
-        await self._ended(committed=False)
+        await self._abandon(transaction)
 
     async def _ended(self, *, committed: bool) -> None:
         self.status = "I"
