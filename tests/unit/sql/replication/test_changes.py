@@ -178,3 +178,15 @@ async def test_identity_and_generated_columns_are_the_subscribers_own_affair():
         await both.subscribe()
         await both.source.execute("UPDATE t SET n = DEFAULT; INSERT INTO t (a) VALUES (2)")
         await both.same("t")
+
+
+async def test_rows_are_found_by_keys_of_an_extensions_type():
+    async with mirror() as both:
+        await both.at_both("CREATE EXTENSION ltree; CREATE EXTENSION citext")
+        await both.at_both("CREATE TABLE t (path ltree, name citext, list ltree[], n int, PRIMARY KEY (path, name))")
+        await both.at_both("CREATE TABLE loose (path ltree PRIMARY KEY DEFERRABLE, n int)")
+        await both.source.execute("ALTER TABLE loose REPLICA IDENTITY FULL; INSERT INTO loose VALUES ('a.b', 1)")
+        await both.source.execute("INSERT INTO t VALUES ('a.b', 'x', '{a}', 1), ('a.c', 'y', '{}', 1)")
+        await both.subscribe()
+        await both.source.execute("UPDATE t SET n = 2; DELETE FROM t WHERE name = 'Y'; UPDATE loose SET n = 2")
+        await both.same("t", "loose")

@@ -14,6 +14,7 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
@@ -57,6 +58,7 @@ class Target:
         self._deferrable = [index.constraint_oid for one in self._parts for index in one.indexes if index.deferrable]
         own, reader = {one.name: one for one in table.columns if not one.dropped}, Reader(catalog, (), session.settings)
         self._columns = [(quote_identifier(name), reader.type_name(own[name].type_oid)) for name in names]
+        self._equals = {quote_identifier(name): _equality(reader, own[name].type_oid) for name in names}
         self._written = [place for place, name in enumerate(names) if own[name].generated is None]
         self._keys = [place for place, column in enumerate(relation.columns) if column.identifies]
         self._whole = relation.identity == "f"
@@ -154,6 +156,9 @@ class Target:
     def _columns_at(self, places: Sequence[int]) -> list[Column]:
         return [self._columns[place] for place in places]
 
+    def _same(self, casts: Sequence[tuple[str, str]]) -> list[str]:
+        return [f"t.{name} {self._equals.get(name, '=')} {cast}" for name, cast in casts]
+
     async def _place_of(self, old: Values | None) -> tuple[list[Column], Key]:
         """Columns that single out one of the rows with these values, and its key in them; empty if there is none."""
         if old is None:
@@ -161,7 +166,7 @@ class Target:
         indexed = [place for place in self._narrowing if old[place] is not None]
         columns, key = self._columns_at(indexed), [old[place] for place in indexed]
         casts = _casts([*columns, *self._columns_at(self._written)])
-        same = [f"t.{name} = {cast}" for name, cast in casts[: len(key)]]
+        same = self._same(casts[: len(key)])
         # Texts are compared, as some types have no equality.
         same += [f"t.{name}::text IS NOT DISTINCT FROM {cast}::text" for name, cast in casts[len(key) :]]
         text = (
@@ -172,14 +177,14 @@ class Target:
         return [*columns, *_PLACE], (*key, *rows[0]) if rows else ()
 
     async def _delete(self, by: Sequence[Column], keys: list[Key]) -> None:
-        same = " AND ".join(f"t.{name} = {cast}" for name, cast in _casts(by))
+        same = " AND ".join(self._same(_casts(by)))
         _, count = await self._run(f"DELETE FROM {self.name} t USING {_arrays(len(by))} WHERE {same}", keys)
         self.missed += max(len(keys) - count, 0)
 
     async def _update(self, by: Sequence[Column], places: Sequence[int], rows: list[Key]) -> None:
         """Each row has its key, and then the values of some columns."""
         casts = _casts([*by, *self._columns_at(places)])
-        same = " AND ".join(f"t.{name} = {cast}" for name, cast in casts[: len(by)])
+        same = " AND ".join(self._same(casts[: len(by)]))
         assigned = ", ".join(f"{name} = {cast}" for name, cast in casts[len(by) :])
         _, count = await self._run(f"UPDATE {self.name} t SET {assigned} FROM {_arrays(len(casts))} WHERE {same}", rows)
         self.missed += max(len(rows) - count, 0)
@@ -223,6 +228,12 @@ async def truncate(session: Session, targets: Sequence[Target], *, restart: bool
         if table.partitioning is not None and leaves and leaves <= emptied:
             names.append(quote_qualified(*catalog.qualified_name(table)))
     await session.execute(f"TRUNCATE {', '.join(names)}{' RESTART IDENTITY' * restart}")
+
+
+def _equality(reader: Reader, type_oid: int) -> str:
+    """The operator for a type. That of an extension lies outside the worker's search path."""
+    schema = "pg_catalog" if element_of(type_oid) else reader.schema_of(type_oid, 0)
+    return f"OPERATOR({quote_identifier(schema)}.=)"
 
 
 def _places_in(sent: Sequence[int], index: Index) -> list[int]:
