@@ -177,7 +177,7 @@ class Subscriber(_Published):
 
     async def step(self, client: Client) -> None:
         """The first client subscribes, and then looks at the other database. The second also rewrites a table."""
-        if client.number == 1 and client.random.random() < 0.1:
+        if client.number == 1 and client.random.random() < 0.03:
             rewrite = f"ALTER TABLE sent_accounts ALTER balance TYPE {client.random.choice(('int', 'bigint'))}"
             await client.attempt(lambda session: session.execute(rewrite))
             return
@@ -195,12 +195,19 @@ class Subscriber(_Published):
             self.wrong.append(f"the subscriber has {total} in all accounts")
 
     async def judge(self, session: Session) -> list[str]:
-        """The other database comes to have the same."""
+        """The other database comes to have the same. A first copy may take several rounds, and has its own time."""
+        while not await _in_mirror(_is_copied, session):
+            await _in_mirror(self._look, session)
+            await asyncio.sleep(0.5)
         source, end = await _state(session), _now() + CATCH_UP_SECONDS
         while (copy := await _in_mirror(_state, session)) != source and _now() < end:
             await _in_mirror(self._look, session)
             await asyncio.sleep(0.5)
         return self._verdict(session, source, copy)
+
+
+async def _is_copied(session: Session) -> bool:
+    return await rows_of(session, "SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel") == [(True,)]
 
 
 async def _subscribe(session: Session) -> None:

@@ -168,9 +168,10 @@ class Source:
 
     async def adopt(self, snapshot: str) -> None:
         """Read as of an exported snapshot from now on."""
-        await self.upstream.rows("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY")
-        await self.upstream.rows(f"SET TRANSACTION SNAPSHOT {quote_literal(snapshot)}")
-        await self.upstream.rows("SAVEPOINT unlocked")
+        await self.upstream.rows(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY;"
+            f" SET TRANSACTION SNAPSHOT {quote_literal(snapshot)}; SAVEPOINT unlocked"
+        )
 
     async def unlock(self) -> None:
         """Let go of the tables that were read since `adopt`, and keep the snapshot."""
