@@ -280,6 +280,7 @@ class Connection(asyncio.Protocol):
         try:
             greeting = await greet(self)
             if greeting is not None:
+                self.reader.joins_copy_data = not greeting.replication
                 self.conversation = conversation = Conversation(self, greeting)
                 self.sessions.clients[greeting.session] = self
                 await conversation.run()

@@ -71,6 +71,8 @@ class MessageReader:
         self.starting = True
         """Until authentication begins, packets carry no type byte, must be small, and come one at a time."""
         self.body_bytes_max = STARTUP_BYTES_MAX
+        self.joins_copy_data = True
+        """The data of a COPY is a stream, which clients cut at each row. In replication each CopyData is a message."""
 
     def feed(self, data: bytes) -> list[Message]:
         """The messages that `data` completes. Raises NetworkError 08P01 for an impossible length."""
@@ -129,7 +131,6 @@ class MessageReader:
         messages: list[Message] = []
         limit, total, start = self.body_bytes_max, len(data), 0
         copied: list[bytes] = []
-        """The data of a COPY, whose messages are a stream: clients send one a row."""
         while total - start >= 5:
             kind, length = data[start], _uint32(data, start + 1)
             if length < 4 or length > limit:
@@ -142,7 +143,7 @@ class MessageReader:
                 self._keep(data[start:], end - start)
                 start = total
                 break
-            if kind == COPY_DATA:
+            if kind == COPY_DATA and self.joins_copy_data:
                 copied.append(data[start + 5 : end])
             else:
                 if copied:

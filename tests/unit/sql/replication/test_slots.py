@@ -18,8 +18,9 @@ START = "START_REPLICATION SLOT s LOGICAL 0/0 (proto_version '1', publication_na
 CREATE = "SELECT pg_create_logical_replication_slot('s', 'pgoutput')"
 
 
-async def replicating(port, user="shardforge"):
-    return closing(await LibpqUpstreams().connect(f"host=127.0.0.1 port={port} user={user} dbname=shardforge", ""))
+async def replicating(port, user="shardforge", options=""):
+    connection = f"host=127.0.0.1 port={port} user={user} dbname=shardforge options='{options}'"
+    return closing(await LibpqUpstreams().connect(connection, ""))
 
 
 async def sqlstate_of(work):
@@ -28,13 +29,49 @@ async def sqlstate_of(work):
     return caught.value.sqlstate
 
 
-def test_confirmations_that_arrive_together_are_all_read():
-    first, second = pgoutput.status(7, 5, 0, answer=True), pgoutput.status(9, 8, 0, answer=False)
-    feedback = b"h" + bytes(24)
-    assert pgoutput.read_statuses(first + feedback + second) == [(7, 5, 5, True), (9, 8, 8, False)]
-    for wrong, words in ((first + second[:-1], "invalid standby status"), (first + b"x", 'message type "x"')):
+def test_a_message_of_a_consumer_is_a_status_or_feedback():
+    status = pgoutput.status(7, 5, 0, answer=True)
+    assert pgoutput.read_status(status) == (7, 5, 5, True)
+    assert pgoutput.read_status(b"h" + bytes(24)) is None
+    for wrong, words in ((status[:-1], "invalid standby status"), (b"x", 'message type "x"'), (b"", "message type")):
         with pytest.raises(NetworkError, match=words):
-            pgoutput.read_statuses(wrong)
+            pgoutput.read_status(wrong)
+
+
+async def test_each_copy_data_of_a_replication_connection_is_one_message():
+    async with pair() as both:
+        client = await both.connect()
+        await client.execute("CREATE PUBLICATION p")
+        await client.execute(CREATE)
+        with await replicating(both.port) as consumer:
+            await consumer.rows(START)
+            # The node shares this event loop, so it reads them together. Feedback was shorter before PostgreSQL 10.
+            for message in (
+                pgoutput.status(1, 0, 0, answer=False),
+                b"h" + bytes(16),
+                pgoutput.status(2, 0, 0, answer=False),
+            ):
+                consumer.send(message)
+            await eventually(lambda: client.fetchval("SELECT write_lsn::text FROM pg_stat_replication"), "0/2")
+
+
+@pytest.mark.parametrize(
+    ("options", "first"), [("-cwal_sender_timeout=300", "SELECT"), ("", "SET wal_sender_timeout = 300")]
+)
+async def test_a_silent_consumer_is_ended_after_its_own_timeout(options, first):
+    async with pair() as both:
+        client = await both.connect()
+        await client.execute("CREATE PUBLICATION p; SELECT pg_create_logical_replication_slot('never', 'pgoutput')")
+        await client.execute(CREATE)
+        with (
+            await replicating(both.port, options="-cwal_sender_timeout=0") as patient,
+            await replicating(both.port, options=options) as silent,
+        ):
+            await patient.rows(START.replace("SLOT s", "SLOT never"))
+            await silent.rows(first)
+            await silent.rows(START)
+            streaming = "(SELECT slot_name FROM pg_replication_slots WHERE active)"
+            await eventually(lambda: rows(client, streaming), ["(never)"])
 
 
 async def test_a_slot_that_falls_behind_is_warned_of_and_given_up(monkeypatch, caplog):

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple, TypeAlias
 from shardforge.errors import NetworkError
 
 KEEPALIVE: Final = ord("k")
-STATUS: Final = ord("r")
 BEGIN: Final = ord("B")
 COMMIT: Final = ord("C")
 RELATION: Final = ord("R")
@@ -28,8 +27,6 @@ _NULL: Final = ord("n")
 _UNCHANGED: Final = ord("u")
 _NEW: Final = ord("N")
 _RESTART_IDENTITY: Final = 2
-_HOT_STANDBY_FEEDBACK: Final = ord("h")
-_FEEDBACK_BYTES: Final = 25
 _DATA: Final = struct.Struct("!cQQq")
 _KEEPALIVE: Final = struct.Struct("!cQq?")
 _STATUS: Final = struct.Struct("!cQQQq?")
@@ -107,25 +104,19 @@ def status(received: int, flushed: int, now_us: int, *, answer: bool) -> bytes:
     return _STATUS.pack(b"r", received, flushed, flushed, now_us, answer)
 
 
-def read_statuses(data: bytes) -> list[tuple[int, int, int, bool]]:
-    """Of each status in a consumer's messages: what it has written, flushed and applied, and whether to answer.
+def read_status(message: bytes) -> tuple[int, int, int, bool] | None:
+    """What a consumer has written, flushed and applied, and whether to answer; None for a standby's feedback.
 
     Raises: 08P01.
     """
-    found: list[tuple[int, int, int, bool]] = []
-    at = 0
-    while at < len(data):
-        if data[at] == _HOT_STANDBY_FEEDBACK:
-            at += _FEEDBACK_BYTES
-        elif data[at] != STATUS:
-            raise NetworkError(f'unexpected message type "{chr(data[at])}"', "08P01")
-        elif len(data) - at < _STATUS.size:
-            raise NetworkError("invalid standby status update", "08P01")
-        else:
-            _, written, flushed, applied, _, answer = _STATUS.unpack_from(data, at)
-            found.append((written, flushed, applied, answer))
-            at += _STATUS.size
-    return found
+    if message[:1] == b"h":
+        return None
+    if message[:1] != b"r":
+        raise NetworkError(f'unexpected message type "{message[:1].decode("latin-1")}"', "08P01")
+    if len(message) < _STATUS.size:
+        raise NetworkError("invalid standby status update", "08P01")
+    _, written, flushed, applied, _, answer = _STATUS.unpack_from(message)
+    return written, flushed, applied, answer
 
 
 def lsn_text(position: int) -> str:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Final
@@ -19,6 +20,7 @@ from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication import pgoutput
 from shardforge.sql.session.replication.decoder import Decoder
 from shardforge.sql.session.replication.slots import SessionSlots
+from shardforge.sql.session.settings.parameters import milliseconds
 from shardforge.sql.session.state import SessionState
 
 KEEPALIVE_SECONDS: Final = 1.0
@@ -26,8 +28,6 @@ ANSWER_SECONDS: Final = 0.1
 """The least time between two keepalives, and between two changes of the slot."""
 IDLE_SECONDS: Final = 5.0
 """So often the slot follows the time while nothing is sent."""
-SILENCE_SECONDS: Final = 60.0
-"""A consumer that says nothing for so long has gone."""
 
 Write = Callable[[list[bytes]], Awaitable[None]]
 
@@ -46,15 +46,17 @@ class Sender:
         if decoder.position > slot.kept:  # the consumer passes over changes that it has not confirmed
             decoder.last_commit = decoder.position
         self._heard_ns = self._stored_ns = self._clock.monotonic_ns()
+        self._timeout_seconds = milliseconds(session.settings.show("wal_sender_timeout")) / 1000 or math.inf
+        """A consumer that says nothing for so long has gone."""
         self._asked = Signal()
         self._writing = asyncio.Lock()
 
-    def hear(self, data: bytes) -> None:
-        """Take the consumer's messages. Those that arrive together come joined, as all CopyData. Raises: 08P01."""
+    def hear(self, message: bytes) -> None:
+        """Take a message of the consumer. Raises: 08P01."""
         state = self._state
         self._heard_ns, state.heard_us = self._clock.monotonic_ns(), self._clock.wall_us()
-        for written, flushed, applied, answer in pgoutput.read_statuses(data):
-            state.written, state.applied = written, applied
+        if (status := pgoutput.read_status(message)) is not None:
+            state.written, flushed, state.applied, answer = status
             state.flushed = max(state.flushed, min(flushed, state.sent))
             if answer or self._has_confirmed:
                 self._asked.send()
@@ -86,20 +88,24 @@ class Sender:
         while True:
             async with self._writing:
                 now_us = self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
-                silent = self._clock.monotonic_ns() - self._heard_ns > SILENCE_SECONDS * 1e9 / 2
+                silent = self._silence_seconds > self._timeout_seconds / 2
                 await write([pgoutput.keepalive(self._state.sent, now_us, answer=silent)])
-            await self._clock.sleep(ANSWER_SECONDS)
-            await self._asked.wait(KEEPALIVE_SECONDS)
+            pause = self._timeout_seconds / 8  # a consumer is asked in good time, however short its timeout is
+            await self._clock.sleep(min(ANSWER_SECONDS, pause))
+            await self._asked.wait(min(KEEPALIVE_SECONDS, pause))
 
     async def _watch(self) -> None:
         """Store confirmations, and notice a consumer that has gone or a slot that was given up."""
         while True:
             await self._clock.sleep(2 * ANSWER_SECONDS)
-            now = self._clock.monotonic_ns()
-            if now - self._heard_ns > SILENCE_SECONDS * 1e9:
+            if self._silence_seconds > self._timeout_seconds:
                 raise NetworkError("terminating walsender process due to replication timeout", "08006")
-            if self._has_confirmed or now - self._stored_ns > IDLE_SECONDS * 1e9:
+            if self._has_confirmed or self._clock.monotonic_ns() - self._stored_ns > IDLE_SECONDS * 1e9:
                 await self._store()
+
+    @property
+    def _silence_seconds(self) -> float:
+        return (self._clock.monotonic_ns() - self._heard_ns) / 1e9
 
     @property
     def _has_confirmed(self) -> bool:

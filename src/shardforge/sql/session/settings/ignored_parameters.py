@@ -132,6 +132,5 @@ DEFAULTS: Final = {
     "wal_consistency_checking": "",
     "wal_init_zero": "on",
     "wal_recycle": "on",
-    "wal_sender_timeout": "1min",
     "wal_skip_threshold": "2MB",
 }

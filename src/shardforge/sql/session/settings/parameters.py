@@ -309,6 +309,7 @@ _TABLE = [
     Parameter("data_directory_mode", "0700", _any, read_only=True),  # pg_recvlogical asks for it
     Parameter("max_replication_slots", str(SLOTS_MAX), _any, read_only=True),
     Parameter("max_wal_senders", str(SLOTS_MAX), _any, read_only=True),
+    _like_postgresql("wal_sender_timeout", "1min"),
     _like_postgresql("work_mem", "4MB"),
     Parameter("xmlbinary", "base64", _one_of("base64", "hex")),
     Parameter("xmloption", "content", _one_of("content", "document")),
