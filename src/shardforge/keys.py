@@ -5,6 +5,7 @@
     h <bucket:2> <table:4> <index:4> ...             hash-sharded tables without one
     r <table:4> <index:4> ...                        range-sharded tables
     h <bucket:2> ffffffff 00000000 <digest:32>       records of commit keys, spread by their digest
+    h <bucket:2> ffffffff <database:4> ...           the journal of a database's published tables
 
 A column is a marker byte (null or not; markers alone place NULLs) and a payload whose byte order is
 PostgreSQL's value order; a descending payload is complemented. Rows hold all their columns, and an index
@@ -44,7 +45,7 @@ KeyColumn = tuple[int, bool, bool]
 """(type oid, descending, nulls first)."""
 
 BUCKETS: Final = 64
-_COMMIT_KEY_TABLE: Final = 0xFFFF_FFFF
+_NO_TABLE: Final = 0xFFFF_FFFF
 """No table has this id."""
 
 # Markers. The terminator of an array is below every marker, so a shorter array comes first.
@@ -407,13 +408,6 @@ def _complement(payload: bytes) -> bytes:
     return sliced.joined([_complement(piece) for piece in sliced.slices(payload, PIECE)])
 
 
-def encode_column(
-    kind: int, value: object, out: bytearray, *, descending: bool = False, nulls_first: bool = False
-) -> None:
-    """Append one key column of type oid `kind` to `out`; for loops, compile a `key_encoder`."""
-    out += _column(kind, descending=descending, nulls_first=nulls_first)(value)
-
-
 def key_encoder(columns: Sequence[KeyColumn], prefix: bytes = b"") -> KeyEncoder:
     """A function from the columns' values, in order, to `prefix` and their key bytes.
 
@@ -529,7 +523,12 @@ def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
 
 def commit_key_prefix(bucket: int) -> bytes:
     """Prefix of one bucket of the records of commit keys."""
-    return hash_prefix(bucket, _COMMIT_KEY_TABLE, 0)
+    return hash_prefix(bucket, _NO_TABLE, 0)
+
+
+def journal_prefix(bucket: int, database: int) -> bytes:
+    """Prefix of one bucket of a database's journal."""
+    return hash_prefix(bucket, _NO_TABLE, database)
 
 
 def commit_key_record(*parts: str) -> bytes:

@@ -18,7 +18,6 @@ from shardforge.keys import (
     can_be_key,
     colocated_boundary,
     colocated_prefix,
-    encode_column,
     folded,
     hash16_of,
     hash_prefix,
@@ -148,9 +147,6 @@ def test_key_order_is_value_order(oid: int, descending: bool, nulls_first: bool,
         assert (left_key == right_key) == equal
         assert left_key == right_key or not right_key.startswith(left_key)
         assert left_key == right_key or not left_key.startswith(right_key)
-    out = bytearray(b"x")
-    encode_column(oid, values[0], out, descending=descending, nulls_first=nulls_first)
-    assert bytes(out) == b"x" + encode((values[0],))
 
 
 @settings(max_examples=150)

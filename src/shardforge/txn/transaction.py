@@ -123,6 +123,10 @@ class Transaction:
         """Whether there is anything to commit."""
         return bool(self.writes.values) or self.streamed is not None
 
+    def has_changed(self, key: bytes) -> bool:
+        """Whether it has written or deleted a key."""
+        return key in self.writes.values or self._is_intent(key)
+
     # ---- reads -----------------------------------------------------------------------------------
 
     def begin_statement(self) -> None:

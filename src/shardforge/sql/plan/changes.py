@@ -23,7 +23,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN, InheritanceMap
 from shardforge.sql.catalog.partitioning import PartitionMap
-from shardforge.sql.catalog.replication.publishing import publications, refusals
+from shardforge.sql.catalog.replication.publishing import publications, published, refusals
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.table_changes import (
     Membership,
@@ -71,6 +71,7 @@ class ChangePlanner:
             within=self._within(table),
             partitions=self._partitions(table),
             secured=not isinstance(bound, tree.Delete) and bool(bound.tests),
+            published_in=self._published_in(table),
         )
         if not isinstance(bound, tree.Insert) or (bound.conflict and bound.conflict.assignments is not None):
             self._check_identity(table, "delete" if isinstance(bound, tree.Delete) else "update")
@@ -84,6 +85,10 @@ class ChangePlanner:
         for one in with_partitions(self._catalog, table) if publications(self._catalog) else ():
             if refusal := refusals(self._catalog, one).get(action):
                 raise refusal.error()
+
+    def _published_in(self, table: Table) -> int | None:
+        catalog = self._catalog
+        return catalog.database.id if any(published(catalog, one, table) for one in publications(catalog)) else None
 
     def of_table(self, table: Table) -> TableChange:
         """The change that a foreign key's action makes; expressions are bound over attnums."""
@@ -131,6 +136,7 @@ class ChangePlanner:
             within=self._within(table),
             partitions=self._partitions(table),
             refusals=refusals(self._catalog, table),
+            published_in=self._published_in(table),
         )
         self._unlinked.append(change)
         return change

@@ -94,3 +94,5 @@ class TableChange:
     """Whether policies hide some rows from who changes them."""
     refusals: Mapping[str, Refusal] = field(default_factory=dict)
     """The actions that the table's subscribers could not follow."""
+    published_in: int | None = None
+    """The table's database, if a publication has the table."""

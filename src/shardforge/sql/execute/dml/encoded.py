@@ -68,6 +68,8 @@ class EncodedInsert:
         for index in self._indexes:
             index.add_entries(values, keys, run, new)
         await target.claim(new.unique, map(target.writer.decode, portion.rows), run, numbered=self._numbered)
+        if target.journal is not None:
+            target.journal.insert(keys, portion.rows, run)
         plain = (portion.unique, portion.others)
         if self._source is None:
             new.writes += [(key, keys[place]) for entries in plain for key, place in entries]

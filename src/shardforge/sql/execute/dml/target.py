@@ -19,6 +19,7 @@ from shardforge.sql.execute.constraints.basic import RowRules, unique_violation
 from shardforge.sql.execute.constraints.deferrable_keys import DeferrableKeys
 from shardforge.sql.execute.constraints.foreign_keys import ForeignKeys
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
+from shardforge.sql.execute.dml.journal import Journal
 from shardforge.sql.execute.dml.rowwriter import Entry, IndexWriter, RowWriter, RowWrites
 from shardforge.sql.execute.dml.triggers import DELETE, FOREIGN_KEY_NAME, INSERT, UPDATE, has_before, triggers_of
 from shardforge.sql.plan.table_changes import TableChange
@@ -63,6 +64,7 @@ class Target:
         )
         self.fires = self.triggers is not None
         """Whether triggers fire for a change of the table, or of one of its partitions."""
+        self.journal = None if change.published_in is None else Journal(change.published_in, self.writer)
         self._affected: dict[frozenset[int], Affected] = {}
 
     # ---- inserting -------------------------------------------------------------------------------
@@ -76,6 +78,8 @@ class Target:
         keys = list(map(self.writer.row_key, rows))
         new = self.writer.new_writes(rows, keys, run, numbered=numbered)
         await self.claim(new.unique, rows, run, numbered=numbered)
+        if self.journal is not None:
+            self.journal.insert(keys, map(self.writer.encode, rows), run)
         for some in parts(new.writes):  # rows may have thousands of entries
             run.put_all(some)
         if self.is_followed:
@@ -184,6 +188,8 @@ class Target:
         attnums = self._replaced(changes[0]) if self.fires and len(changes) == 1 else affected.changed
         moves = self._moves(attnums)
         touched = self._touched(attnums, moves=moves)
+        if self.journal is not None:
+            await self.journal.update(changes, touched, run)
         if not moves and not touched:
             if len(changes) <= BATCH_ROWS:
                 self._overwrite(changes, run)
@@ -320,6 +326,8 @@ class Target:
                     gone.writes += [(entry.key, None) for entry in own]
             if gone.unique:
                 await self.taken(gone.unique, run)
+            if self.journal is not None:
+                self.journal.delete(portion, run)
             for some in parts(gone.writes):
                 run.put_all(some)
             await run.changed()

@@ -303,7 +303,7 @@ class Delete(TableOperator):
         if not has_plain_entries(target.writer.indexes):
             return None
         returning = None if self._returning is None else self._returning.single
-        return DeleteByKey(scan, LockStrength.UPDATE, self._places, target.writer.indexes, returning)
+        return DeleteByKey(scan, target, LockStrength.UPDATE, self._places, target.writer.indexes, returning)
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were deleted, the RETURNING rows)."""

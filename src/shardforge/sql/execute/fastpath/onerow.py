@@ -4,7 +4,7 @@
 
 A plan qualifies when one row is all that it can concern: no foreign key is to be checked, no trigger fires and no
 expression may have to wait. Where the row's lock is another's, it is waited for (`change`). What else may come, such as
-a duplicate key, is left to the operator (`update`, `insert`).
+a duplicate key or a step of a published table's journal, is left to the operator (`update`, `insert`).
 
 Invariant: whatever a change raises or however it declines, it has written nothing and may be tried again: the write is
 its last step, and a lock that it took stays with the transaction as if it had been taken by the operator.
@@ -38,11 +38,12 @@ Writes: TypeAlias = list[tuple[bytes, bytes | None]]
 class OneRow(ABC):
     """A change of one row."""
 
-    __slots__ = ("_indexes", "_returning")
+    __slots__ = ("_indexes", "_published", "_returning")
 
-    def __init__(self, indexes: Sequence[IndexWriter], returning: Function | None) -> None:
+    def __init__(self, target: Target, indexes: Sequence[IndexWriter], returning: Function | None) -> None:
         """`indexes`: those whose entries may change. `returning` takes the stored row followed by the source's."""
         self._indexes = list(indexes)
+        self._published = target.journal is not None
         self._returning = returning
 
     @abstractmethod
@@ -74,6 +75,8 @@ class OneRow(ABC):
             after = None if new is None else index.entry(new, ctx)
             if before == after:
                 continue
+            if self._published and index.index.unique and old is not None and new is not None:
+                return None
             if before is not None:
                 if before.unique and not (_locks(transaction, key) and _locks(transaction, before.key)):
                     return None
@@ -109,13 +112,14 @@ class _ByKey(OneRow):
     def __init__(
         self,
         scan: TableScanOperator,
+        target: Target,
         strength: LockStrength,
         old: Sequence[int],
         indexes: Sequence[IndexWriter],
         returning: Function | None,
     ) -> None:
         """`old`: where the scan's row has the columns of the stored one."""
-        super().__init__(indexes, returning)
+        super().__init__(target, indexes, returning)
         self._old = list(old)
         self._table = scan.node.table.id
         self._used = scan.access.used
@@ -132,6 +136,8 @@ class _ByKey(OneRow):
         key = self._access.key((), ctx)
         if key is None:
             return []
+        if self._published and transaction.has_changed(key):
+            return None
         value: bytes | None = None
         wanted = True
         if self._filter is not None:  # a row that fails the condition must not be locked
@@ -190,7 +196,7 @@ class UpdateByKey(_ByKey):
         indexes: Sequence[IndexWriter],
         returning: Function | None,
     ) -> None:
-        super().__init__(scan, LockStrength.NO_KEY_UPDATE, old, indexes, returning)
+        super().__init__(scan, target, LockStrength.NO_KEY_UPDATE, old, indexes, returning)
         self._assignments = list(assignments)
         self._completed: Callable[[Row, Any], Row] = target.rules.completed
         self._encode: Callable[[Row], bytes] = target.writer.encode
@@ -265,7 +271,7 @@ class InsertOne(OneRow):
 
         `numbered`: whose row numbers are the keys; None: the key is among the columns.
         """
-        super().__init__(target.writer.indexes, returning)
+        super().__init__(target, target.writer.indexes, returning)
         self._source = source
         self._defaults = list(defaults)
         self._pick = pick
@@ -292,7 +298,7 @@ class InsertOne(OneRow):
         values = [*source, *[default((), ctx) for default in self._defaults]]
         row = self._completed(tuple(self._pick((*values, None, number))), ctx)
         key = self._row_key(row)
-        if number is None and not _claims(transaction, key):
+        if (self._published and transaction.has_changed(key)) or (number is None and not _claims(transaction, key)):
             return None
         writes = self._entries(transaction, key, None, row, ctx)
         if writes is None:

@@ -1,0 +1,91 @@
+"""What a transaction has done to published rows, where their versions before and after it cannot tell that. PURE.
+
+A *step* is a change of a row that the transaction has written before, or an update of a row's key or unique values.
+So the versions tell at most the first change of each key, and the steps tell all later ones, in their order.
+
+    h <bucket> ffffffff <database> <transaction:8> <batch:8> <number:4> <is last:1> <piece of a step>
+
+A step is stored in the *keys* of deletions. These commit and roll back with the rows, and reach a feed as hints. No
+reader of rows sees them, and they are collected as any other deletion is when no slot needs them.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator
+from enum import IntEnum
+from typing import Final
+
+import msgspec
+
+from shardforge.ids import TxnId
+from shardforge.keys import BUCKETS, journal_prefix, prefix_end
+from shardforge.scheduler import sliced
+
+PIECE_BYTES: Final = 1000
+"""Keys are expected to be short, and a row may have megabytes."""
+_PLACE: Final = struct.Struct(">QQI?")
+_PREFIX_BYTES: Final = len(journal_prefix(0, 0))
+_PIECE_AT: Final = _PREFIX_BYTES + _PLACE.size
+
+
+class Part(IntEnum):
+    """Rows that one statement lets exchange unique values have no order. One of them leaves first, and arrives last."""
+
+    WHOLE = 0
+    LEAVES = 1
+    ARRIVES = 2
+
+
+class Step(msgspec.Struct, frozen=True, array_like=True):
+    """An insert, an update or a delete, with the rows as they are stored."""
+
+    storage: int
+    """The number of its table in keys. TRUNCATE and rewrites give a table another."""
+    old: bytes | None
+    new: bytes | None
+    rewrites: bool
+    """Whether the transaction has written the old row itself."""
+    part: Part = Part.WHOLE
+
+
+_decode: Final = msgspec.msgpack.Decoder(Step).decode
+
+
+def spans(database: int) -> list[tuple[bytes, bytes]]:
+    """Where the steps of a database are."""
+    prefixes = [journal_prefix(bucket, database) for bucket in range(BUCKETS)]
+    return [(prefix, prefix_end(prefix)) for prefix in prefixes]
+
+
+def is_piece(database: int, key: bytes) -> bool:
+    """Whether a key is in those spans."""
+    return key[:1] == b"h" and key[3:_PREFIX_BYTES] == journal_prefix(0, database)[3:]
+
+
+def keys_of(database: int, txn: TxnId, batch: int, steps: Iterable[Step]) -> Iterator[bytes]:
+    """The keys of some steps. They sort in the order of the steps, and behind those of the earlier batches."""
+    prefix, number = journal_prefix(txn % BUCKETS, database), 0
+    for step in steps:
+        data = msgspec.msgpack.encode(step)
+        for at in range(0, len(data), PIECE_BYTES):
+            end = at + PIECE_BYTES
+            yield prefix + _PLACE.pack(txn, batch, number, end >= len(data)) + data[at:end]
+            number += 1
+
+
+class StepReader:
+    """Puts steps together again."""
+
+    def __init__(self) -> None:
+        self._pieces: list[bytes] = []
+
+    def read(self, keys: Iterable[bytes]) -> list[Step]:
+        """The steps that the next keys complete."""
+        steps: list[Step] = []
+        for key in keys:
+            self._pieces.append(key[_PIECE_AT:])
+            if key[_PIECE_AT - 1]:
+                steps.append(_decode(sliced.joined(self._pieces)))
+                self._pieces = []
+        return steps
