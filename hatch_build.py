@@ -60,7 +60,7 @@ COMPILED: Final = {
     "sql.session": "instance names outcome process session state",
     "sql.session.commands": "dispatch",
     "sql.session.plan_cache": "prepared",
-    "sql.session.replication": "pgoutput tables",
+    "sql.session.replication": "order pgoutput tables",
     "sql.session.settings": "values",
     "sql.session.transaction": "commit",
     "sql.types": "cells integers",

@@ -19,8 +19,10 @@ from shardforge.shard.log import MemoryLog
 from shardforge.sim.workloads.queue import TAKEN_TWICE
 from shardforge.sql.catalog.following import FollowerCatalog
 from shardforge.sql.catalog.replication import slots
+from shardforge.sql.catalog.replication.row_positions import Positions
 from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.dml.journal import Journal
 from shardforge.sql.execute.fastpath import at_once
 from shardforge.sql.session.replication.sender import Sender
 from shardforge.sql.session.subscriptions.applier import Applier
@@ -116,7 +118,23 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "a slot that moves on before its consumer has confirmed": (
         {"workload": "slot", "by": "sent_moves differs"},
-        mutated(Sender._store, "state.flushed >= self._decoder.last_commit", "True"),
+        mutated(Positions.restart, "confirmed >= self._last.commit", "True"),
+    ),
+    "rows at the position of their commit": (
+        {"workload": "slot", "by": "sent_moves differs"},
+        patch.object(Positions, "take", lambda _self, commit, _size: commit - 1),
+    ),
+    "rows that share a position": (
+        {"workload": "slot", "minutes": 0.02, "by": "two rows have the position"},
+        mutated(Positions.take, "position + 1", "position"),
+    ),
+    "a slot that forgets its count of rows": (
+        {"workload": "slot", "minutes": 0.05, "by": "a replay of the transaction"},
+        mutated(Sender._store, "confirmed, kept, numbering,", "confirmed, kept, None,"),
+    ),
+    "a journal that lacks deletes": (
+        {"workload": "slot", "minutes": 0.02, "by": "has the events"},
+        patch.object(Journal, "delete", lambda *_: None),
     ),
     "a slot that keeps no versions": (
         {"workload": "slot", "faults": ("slow-disk",), "by": "too old"},

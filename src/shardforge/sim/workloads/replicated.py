@@ -2,11 +2,13 @@
 
 Each transfer also adds a row to a table without a key, so a transfer that arrives twice or never shows at the end.
 A third table is emptied and filled again in one transaction. Whoever follows must see the sum of all accounts.
+The reader of the slot also gets an outbox, whose rows never outlive their transactions.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from contextlib import closing
 from functools import partial
@@ -20,6 +22,7 @@ from shardforge.sim.clients import Client, rows_of
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.session.replication import pgoutput
 from shardforge.sql.session.session import Session
+from shardforge.versions import ClusterVersion
 
 ACCOUNTS = 6
 MIRROR = "mirror"
@@ -64,7 +67,11 @@ class _Published:
         for account, amount in zip(accounts, (name, -name), strict=True):
             await session.execute(f"UPDATE sent_accounts SET balance = balance + {amount} WHERE id = {account}")
         await session.execute(f"INSERT INTO sent_moves VALUES ({name})")
+        await self._announce(name, session)
         await session.execute("COMMIT")
+
+    async def _announce(self, name: int, session: Session) -> None:
+        """Do what else belongs to a transfer."""
 
     def _verdict(self, session: Session, source: State, copy: State) -> list[str]:
         """Commits that were answered early may be lost after they were sent."""
@@ -89,8 +96,15 @@ def _now() -> float:
     return asyncio.get_running_loop().time()
 
 
+def _transfer_of(event: tuple[str, int]) -> int:
+    return abs(event[1])
+
+
 class SlotReader(_Published):
-    """A consumer that comes to any node, reads for a moment, confirms some of it, and leaves without a word."""
+    """A consumer that comes to any node, reads for a moment, confirms some of it, and leaves without a word.
+
+    It confirms rows too, may leave amid a transaction, and may come back with the position of its last row.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -98,59 +112,110 @@ class SlotReader(_Published):
         self._balances = dict.fromkeys(range(1, ACCOUNTS + 1), 0)
         self._position = 0
         self._tables: dict[int, str] = {}
+        self._last_row = self._last_commit = 0
+        """The position of the last row, and that of its commit."""
+        self._places: dict[int, tuple[int, int]] = {}
+        """The commit and the offset of the row at each position."""
+        self._rows: dict[tuple[int, int], tuple[int, bytes]] = {}
+        """The position and the message of the row at each commit and offset."""
+        self._announced: set[int] = set()
+        """The transfers whose events have to come: they were made at a version that has the journal."""
 
     async def prepare(self, session: Session) -> None:
         """The bank, and the slot."""
         await self._publish(session)
+        await session.execute("CREATE TABLE IF NOT EXISTS sent_events (name int PRIMARY KEY)")
+        if session.catalog.objects.named(Publication, 0, "events") is None:
+            await session.execute("CREATE PUBLICATION events FOR TABLE sent_events")
         if not await rows_of(session, "SELECT FROM pg_replication_slots"):
             await session.execute("SELECT pg_create_logical_replication_slot('reader', 'pgoutput')")
+
+    async def _announce(self, name: int, session: Session) -> None:
+        if name % 3 == 0 and session.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+            self._announced.add(name)
+            await session.execute(f"INSERT INTO sent_events VALUES ({name})")
+            await session.execute(f"UPDATE sent_events SET name = -name WHERE name = {name}")
+            await session.execute(f"DELETE FROM sent_events WHERE name = {-name}")
 
     async def step(self, client: Client) -> None:
         """The first client reads, and stays away for longer than old versions are kept otherwise."""
         if client.number:
             await self._write(client)
             return
-        await client.attempt(partial(self._read, client.random.uniform(0, 1.5)))
+        asked, patience = client.random.choice((self._position, self._last_row)), client.random.randint(1, 200)
+        await client.attempt(partial(self._read, asked, patience, client.random.uniform(0, 1.5)))
         await asyncio.sleep(client.random.choice((0, 0, 0, 4)))
 
-    async def _read(self, seconds: float, session: Session) -> None:
+    async def _read(self, asked: int, patience: float, seconds: float, session: Session) -> None:
+        """Read from a position on, for so many seconds or new rows."""
         assert session.instance.upstreams is not None, "the node serves"
+        above = f"SELECT FROM pg_replication_slots WHERE restart_lsn > '{pgoutput.lsn_text(self._last_row)}'"
+        if self._last_row and self._last_commit >= self._position and await rows_of(session, above):
+            self.wrong.append("restart_lsn is above a row that is still to be confirmed")
         try:
             with closing(await session.instance.upstreams.connect(session.database, "")) as upstream:
-                await self._stream(upstream, _now() + seconds)
+                await self._stream(upstream, asked, len(self._rows) + patience, _now() + seconds)
         except NetworkError as error:
             if error.sqlstate in _NEVER:
                 self.wrong.append(f"the consumer was told {error}")
 
-    async def _stream(self, upstream: Upstream, end: float) -> None:
-        options = "proto_version '1', publication_names 'sent'"
-        await upstream.rows(f"START_REPLICATION SLOT reader LOGICAL {pgoutput.lsn_text(self._position)} ({options})")
+    async def _stream(self, upstream: Upstream, asked: int, rows_max: float, end: float) -> None:
+        options = "proto_version '1', publication_names 'sent,events'"
+        await upstream.rows(f"START_REPLICATION SLOT reader LOGICAL {pgoutput.lsn_text(asked)} ({options})")
         held: list[bytes] = []
-        while _now() < end:
+        commit = 0
+        while _now() < end and len(self._rows) < rows_max:
             for message in await upstream.receive(end - _now()) or ():
-                held += [message] if message[0] != pgoutput.KEEPALIVE else []
-                if held and held[-1][pgoutput.DATA_HEADER] == pgoutput.COMMIT:
-                    self._commit(held)
-                    held = []
-            upstream.send(pgoutput.status(self._position, self._position, 0, answer=False))
+                kind = None if message[0] == pgoutput.KEEPALIVE else message[pgoutput.DATA_HEADER]
+                if kind == pgoutput.RELATION:
+                    relation = pgoutput.read_relation(message)
+                    self._tables[relation.oid] = relation.name
+                elif kind == pgoutput.BEGIN:
+                    commit, held = pgoutput.read_begin(message), []
+                    if commit < asked:
+                        self.wrong.append(f"the transaction at {commit} has come, though {asked} was asked for")
+                elif kind == pgoutput.COMMIT:
+                    self._commit(pgoutput.read_commit(message)[0], held)
+                elif kind is not None:
+                    self._place(message, commit, len(held))
+                    held.append(message)
+                    if len(self._rows) >= rows_max:
+                        break
+            confirmed = max(self._position, self._last_row + 1)
+            upstream.send(pgoutput.status(confirmed, confirmed, 0, answer=False))
             await asyncio.sleep(0.02)  # it is slower than the sender
 
-    def _commit(self, messages: list[bytes]) -> None:
+    def _place(self, message: bytes, commit: int, offset: int) -> None:
+        position = pgoutput.read_data_header(message)[0]
+        self._last_row, self._last_commit = position, commit
+        row = position, message[pgoutput.DATA_HEADER :]
+        if self._places.setdefault(position, (commit, offset)) != (commit, offset):
+            self.wrong.append(f"two rows have the position {position}")
+        if (first := self._rows.setdefault((commit, offset), row)) != row:
+            self.wrong.append(f"a replay of the transaction at {commit} has {row} for {first}")
+
+    def _commit(self, position: int, messages: list[bytes]) -> None:
+        if position <= self._position:
+            return
+        events: list[tuple[str, int]] = []
+        wanted: list[tuple[str, int]] = []
         for message in messages:
-            kind = message[pgoutput.DATA_HEADER]
-            if kind == pgoutput.RELATION:
-                relation = pgoutput.read_relation(message)
-                self._tables[relation.oid] = relation.name
-            elif kind == pgoutput.TRUNCATE:
+            if message[pgoutput.DATA_HEADER] == pgoutput.TRUNCATE:
                 self._copy["sent_rounds"].clear()
-            elif kind in pgoutput.OF_ROWS:
-                change = pgoutput.read_change(message)
-                row = tuple(int(str(value)) for value in change.new or ())
-                self._copy[self._tables[change.relation]][row] += 1
-                self._balances |= {row[0]: row[1]} if kind == pgoutput.UPDATE else {}
+                continue
+            change = pgoutput.read_change(message)
+            table, row = self._tables[change.relation], tuple(int(str(one)) for one in change.new or change.old or ())
+            if table == "sent_events":
+                events.append((chr(change.kind), row[0]))
+                continue
+            self._copy[table][row] += 1
+            self._balances |= {row[0]: row[1]} if change.kind == pgoutput.UPDATE else {}
+            if table == "sent_moves" and row[0] in self._announced:
+                wanted += [("I", row[0]), ("U", -row[0]), ("D", -row[0])]
         self._copy["sent_accounts"] = Counter(self._balances.items())
-        position, _ = pgoutput.read_commit(messages[-1])
-        if position <= self._position or sum(self._balances.values()) != 0:
+        if sorted(events, key=_transfer_of) != sorted(wanted, key=_transfer_of):
+            self.wrong.append(f"the transaction at {position} has the events {events} for {wanted}")
+        if sum(self._balances.values()) != 0:
             self.wrong.append(f"the transaction at {position}, after {self._position}, leaves {self._balances}")
         self._position = position
 
@@ -159,7 +224,7 @@ class SlotReader(_Published):
         source, end = await _state(session), _now() + CATCH_UP_SECONDS
         self._copy["sent_accounts"] = Counter(self._balances.items())
         while self._copy != source and _now() < end:
-            await self._read(2, session)
+            await self._read(self._position, math.inf, 2, session)
         return self._verdict(session, source, self._copy)
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.replication.descriptors import ACTIONS, Subscription
 from shardforge.sql.catalog.replication.publishing import publications, sent_columns, tables_of
+from shardforge.sql.catalog.replication.row_positions import restart_position
 from shardforge.sql.catalog.replication.slots import PLUGIN
 from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.stored.definitions import Definitions
@@ -87,7 +88,7 @@ def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
                 "temporary": slot.temporary,
                 "active": slot.name in users,
                 "active_pid": users.get(slot.name),
-                "restart_lsn": None if slot.lost else slot.confirmed,
+                "restart_lsn": None if slot.lost else restart_position(slot),
                 "confirmed_flush_lsn": slot.confirmed,
                 "wal_status": "lost" if slot.lost else "reserved" if left > limit // 2 else "unreserved",
                 "safe_wal_size": None if slot.lost else left,

@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from shardforge.sql.session.replication import tables
+from shardforge.sql.execute.dml.journal import Journal
+from shardforge.sql.session.replication import order
 from shardforge.sql.session.subscriptions import applier
 from shardforge.txn import subscription
 from tests.unit.sql.replication.mirrors import mirror, rows
@@ -48,8 +49,11 @@ async def test_every_replica_identity_and_layout_follows_random_transactions():
 
 
 @pytest.mark.parametrize(("count", "function"), [(3, "lower"), (700, "lower"), (3, "public.own")])
-async def test_a_unique_value_is_given_up_before_another_row_takes_it(monkeypatch, count, function):
-    monkeypatch.setattr(tables, "TAKEN_MAX", 100)
+async def test_a_unique_value_is_given_up_before_another_row_takes_it_also_without_a_journal(
+    monkeypatch, count, function
+):
+    monkeypatch.setattr(Journal, "_write", lambda *_: None)
+    monkeypatch.setattr(order, "TAKEN_MAX", 100)
     async with mirror() as both:
         await both.at_both(
             "CREATE FUNCTION own(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$BEGIN"

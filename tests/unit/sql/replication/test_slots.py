@@ -2,25 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import closing
-
 import asyncpg
 import pytest
 
-from shardforge.adapters.upstreams import LibpqUpstreams
 from shardforge.errors import NetworkError
 from shardforge.ids import INFINITY
 from shardforge.sql.session.replication import pgoutput, slots
 from tests.pairs import pair
 from tests.unit.sql.replication.mirrors import eventually, rows
+from tests.unit.sql.replication.streams import CREATE, replicating, start
 
-START = "START_REPLICATION SLOT s LOGICAL 0/0 (proto_version '1', publication_names 'p')"
-CREATE = "SELECT pg_create_logical_replication_slot('s', 'pgoutput')"
-
-
-async def replicating(port, user="shardforge", options=""):
-    connection = f"host=127.0.0.1 port={port} user={user} dbname=shardforge options='{options}'"
-    return closing(await LibpqUpstreams().connect(connection, ""))
+START = start()
 
 
 async def sqlstate_of(work):
@@ -67,7 +59,7 @@ async def test_a_silent_consumer_is_ended_after_its_own_timeout(options, first):
             await replicating(both.port, options="-cwal_sender_timeout=0") as patient,
             await replicating(both.port, options=options) as silent,
         ):
-            await patient.rows(START.replace("SLOT s", "SLOT never"))
+            await patient.rows(start(slot="never"))
             await silent.rows(first)
             await silent.rows(START)
             streaming = "(SELECT slot_name FROM pg_replication_slots WHERE active)"

@@ -27,6 +27,14 @@ _NAME: Final = re.compile("[a-z0-9_]+")
 _NAME_BYTES_MAX: Final = 63
 
 
+class Numbering(msgspec.Struct, frozen=True, array_like=True):
+    """The count of a slot's rows between two transactions (`row_positions`)."""
+
+    commit: Timestamp
+    """The end of the last transaction that was sent; 0: there was none."""
+    next_row: int
+
+
 class Slot(msgspec.Struct, frozen=True):
     """How far one consumer has followed the commits of a database."""
 
@@ -41,6 +49,10 @@ class Slot(msgspec.Struct, frozen=True):
     """The session that has taken the slot last. It may have ended."""
     lost: str = ""
     """Why the slot was given up."""
+    numbering: Numbering | None = None
+    """The count at `kept`; None: it begins there. Nodes of 0.3.0 drop this field and the next."""
+    spare_until: Timestamp = Timestamp(0)
+    """The last transaction that was sent with spare positions."""
 
 
 class Sending(msgspec.Struct):

@@ -4,6 +4,7 @@ commands    the commands of a replication connection
 slots       a session's use of slots, and the limit on how far they may fall behind
 sender      one stream: keepalives, and the consumer's confirmations
 decoder     a change feed over the published tables and the catalog, as whole transactions
-tables      the messages for the rows of one table, and their order within a transaction
+order       the order of the changes within a transaction
+tables      the messages for the rows of one table
 pgoutput    the messages as bytes, for both directions
 """

@@ -160,10 +160,8 @@ async def _start(session: Session, words: _Words) -> Sender:
         names = _publications(session, options)
         if lsn_of(asked) > await session.coordinator.oracle.next():
             raise QueryError(f"position {asked.upper()} is not one of this cluster's past", "22023")
-        since = Timestamp(max(lsn_of(asked), slot.kept))
-        return Sender(
-            session, session.slots, slot, await Decoder.open(session, names, since, binary=_is_on(options, "binary"))
-        )
+        decoder = await Decoder.open(session, names, slot, Timestamp(lsn_of(asked)), binary=_is_on(options, "binary"))
+        return Sender(session, session.slots, slot, decoder)
     except BaseException:
         session.slots.give_back(slot)
         raise

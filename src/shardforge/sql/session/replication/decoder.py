@@ -1,18 +1,22 @@
 """The commits of a database as messages of pgoutput: whole transactions, in the order of their timestamps.
 
-One feed follows the published tables and the catalog. So the decoder has the catalog as it was at each commit, and
-reads old rows by their definitions of then. When other storages are published, the feed follows those from there.
+One feed follows the published tables, their journal and the catalog. So the decoder has the catalog as it was at each
+commit, and reads old rows by their definitions of then. When other storages are published, the feed follows those.
 
-A transaction's position is one below its timestamp, and its end is the timestamp. Commits that share a timestamp are
-sent as one transaction.
+A commit's position is one below its timestamp, and its end is the timestamp. Commits that share a timestamp are sent as
+one transaction. Invariant: the changes of a transaction, and their order, depend only on what is stored.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
+from functools import partial
 from itertools import groupby
-from typing import Final
+from operator import attrgetter, itemgetter
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
 
 from shardforge.ids import Timestamp
 from shardforge.keys import prefix_end
@@ -22,14 +26,18 @@ from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog import snapshot as snapshots
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, table_finder
+from shardforge.sql.catalog.keyspace import IndexSpace, storage_number, table_finder
 from shardforge.sql.catalog.loading import snapshots_of
+from shardforge.sql.catalog.replication import journal
 from shardforge.sql.catalog.replication.publishing import Published, publications, published
+from shardforge.sql.catalog.replication.row_positions import Positions
+from shardforge.sql.catalog.replication.slots import Slot
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication import pgoutput
-from shardforge.sql.session.replication.tables import Format, Order, SentTable
+from shardforge.sql.session.replication.order import Order, Replay, Versions
+from shardforge.sql.session.replication.tables import Format, SentTable
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.feed import BATCH, Change, Feed, behind, read_changes, rows_at
@@ -37,11 +45,13 @@ from shardforge.txn.feed import BATCH, Change, Feed, behind, read_changes, rows_
 _CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
 _OF_TEXT: Final = ("client_encoding", "datestyle", "intervalstyle", "timezone", "extra_float_digits", "bytea_output")
 
+T = TypeVar("T")
 Batches = AsyncGenerator[list[bytes], None]
+Portions = AsyncIterator[list[T]]
 
 
 class _Spans:
-    """Keys for a feed: the rows of some tables, and perhaps the catalog."""
+    """Keys for a feed: the rows of some tables, and perhaps the catalog and the journal."""
 
     def __init__(self, tables: Collection[Table], *more: Bounds) -> None:
         self._spans = {*more, *(span for table in tables for span in IndexSpace(table, table.indexes[0]).whole())}
@@ -54,7 +64,7 @@ class _Spans:
 
     def owner(self) -> Callable[[bytes], bool] | None:
         """See `Keys`."""
-        return (lambda key: _of_catalog(key) or self.table_of(key) is not None) if self._shared else None
+        return (lambda key: not key.startswith(b"g") or self.table_of(key) is not None) if self._shared else None
 
     def infix(self) -> bytes:
         """See `Keys`."""
@@ -74,12 +84,12 @@ class _Era:
         wanted = [publication for publication in publications(catalog) if publication.name in names]
         self._by: dict[int, list[Published]] = {}
         self.tables: dict[int, Table] = {}
-        for table in each(list(catalog.tables())):
+        for table in each(sorted(catalog.tables(), key=attrgetter("id"))):
             by = [one for publication in wanted if (one := published(catalog, publication, table))]
             if by and (table.partitioning is None or any(one.publication.via_root for one in by)):
                 self._by[table.id], self.tables[table.id] = by, table
-        self.storages = {table.storage_id for table in self.tables.values()}
-        self.spans = _Spans(self.tables.values(), _CATALOG)
+        self.storages = {storage_number(table): oid for oid, table in self.tables.items()}
+        self.spans = _Spans(self.tables.values(), _CATALOG, *journal.spans(catalog.database.id))
         self._form = form
         self._sent: dict[int, SentTable] = {}
 
@@ -96,25 +106,32 @@ class Decoder:
     _era: _Era
     _feed: Feed
 
-    def __init__(self, session: SessionState, names: Collection[str], since: Timestamp, *, binary: bool) -> None:
-        self.position = since
-        """Everything up to here has been handed out."""
-        self.last_commit = Timestamp(0)
-        """The end of the last transaction that had something to send."""
+    def __init__(
+        self, session: SessionState, names: Collection[str], slot: Slot, asked: Timestamp, *, binary: bool
+    ) -> None:
+        self.position = slot.kept
+        """Everything up to here is decoded."""
+        self.positions = Positions(slot)
+        self._start = max(asked, slot.confirmed)
+        """The consumer has the transactions up to here. They are decoded all the same, because their rows count."""
+        self._is_piece = partial(journal.is_piece, slot.database)
         self._coordinator, self._clock, self._names = session.coordinator, session.instance.clock, names
         settings = Settings({name: session.settings.show(name) for name in _OF_TEXT})
         settings.catalog_now = lambda: self._era.functions  # for the labels that enums had then
         self._form = Format(settings, binary, session.context())
         self._described: dict[int, bytes] = {}
         self._messages: list[bytes] = []
-        self._timestamp = since
-        self._header = b""
-        """The beginning of the messages of the transaction under way; empty while it has had none."""
+        self._timestamp = slot.kept
+        self._now_us = 0
+        self.is_inside = False
+        """Whether a transaction has begun, and has yet to end."""
 
     @classmethod
-    async def open(cls, session: SessionState, names: Collection[str], since: Timestamp, *, binary: bool) -> Decoder:
-        """The changes of some publications after a timestamp. Raises: 72000 if they are not kept."""
-        decoder = cls(session, names, since, binary=binary)
+    async def open(
+        cls, session: SessionState, names: Collection[str], slot: Slot, asked: Timestamp, *, binary: bool
+    ) -> Decoder:
+        """The changes of some publications that a slot has after a position. Raises: 72000 if they are not kept."""
+        decoder, since = cls(session, names, slot, asked, binary=binary), slot.kept
         rows = [row async for rows in rows_at(session.coordinator, _Spans((), _CATALOG), since) for _, row in rows]
         described = [(KIND_OF[type(found)], database, found) for database, found in map(codec.decode_row, each(rows))]
         decoder._era = _Era(
@@ -122,6 +139,11 @@ class Decoder:
         )
         decoder._feed = await Feed.open(session.coordinator, decoder._era.spans, session.instance.spill, since)
         return decoder
+
+    @property
+    def sent(self) -> Timestamp:
+        """The consumer has everything up to here, once it has the batches so far."""
+        return max(self.position, self._start)
 
     def close(self) -> None:
         """Let go of old versions."""
@@ -138,31 +160,33 @@ class Decoder:
         while due := await feed.due(until):
             old = self._era
             if small := _small_ones(due):
-                changes = await read_changes(self._coordinator.access, small)
-                for timestamp, some in groupby(changes, key=lambda change: change.timestamp):
-                    self._small(timestamp, list(some))
-                self.position = small[-1][0]
+                await self._small(small)
             else:
                 async for batch in self._any(due[0][0]):
                     yield batch
             yield self._taken()
             feed.advance(self.position)
             if (new := self._era) is not old and new.storages != old.storages:
-                added = [table for table in new.tables.values() if table.storage_id not in old.storages]
+                added = [table for table in new.tables.values() if storage_number(table) not in old.storages]
                 await feed.follow(new.spans, _Spans(added).whole())
                 await feed.fill(until)
             await yield_now()
         feed.advance(until)
         self.position = feed.position
 
-    def _small(self, timestamp: Timestamp, changes: Sequence[Change]) -> None:
-        """A transaction whose changes are all here, and that leaves the catalog alone."""
-        self._timestamp, era = timestamp, self._era
-        found = [(era.sent(oid), one.before, one.after) for one in changes if (oid := era.spans.table_of(one.key))]
-        for step in Order(self._send).passes():
-            for table, before, after in found:
-                step(table, before, after)
-        self._commit()
+    async def _small(self, hints: Sequence[Hint]) -> None:
+        """Transactions whose hints are all here, and that leave the catalog alone."""
+        era = self._era
+        read = await read_changes(self._coordinator.access, [hint for hint in hints if era.spans.table_of(hint[1])])
+        changes = {timestamp: list(some) for timestamp, some in groupby(read, key=attrgetter("timestamp"))}
+        for timestamp, own in groupby(hints, key=itemgetter(0)):
+            self._timestamp = timestamp
+            found = [(era.sent(era.spans.table_of(one.key) or 0), one) for one in changes.get(timestamp, ())]
+            steps = journal.StepReader().read(key for _, key in own if self._is_piece(key))
+            journaled = [(era.sent(era.storages[step.storage]), step) for step in steps if step.storage in era.storages]
+            async for _ in self._rows(partial(_at_once, found), partial(_at_once, journaled)):
+                pass  # all go out in one batch
+            self._commit()
 
     async def _any(self, timestamp: Timestamp) -> Batches:
         """A transaction of any size, which may have changed the catalog."""
@@ -172,25 +196,73 @@ class Decoder:
         new = self._era = _Era(old.catalog.advanced(redefined), self._names, self._form) if redefined else old
         before = {oid: old.catalog.table_by_id(oid) for oid in new.tables}
         refilled = [new.sent(oid) for oid, table in new.tables.items() if _is_refilled(before[oid], table)]
-        gone = {one.table.id for one in refilled}
-        rows = _Spans([table for oid, table in old.tables.items() if oid not in gone])
-        for step in Order(self._send).passes():
-            async for changes in self._read((timestamp, b""), behind(timestamp), rows.table_of):
-                for change in changes:
-                    oid = rows.table_of(change.key) or 0
-                    stays = oid in new.tables and new.tables[oid].storage_id == old.tables[oid].storage_id
-                    step((new if stays else old).sent(oid), change.before, change.after)
+        left_out = {one.table.id for one in refilled if not _is_only_emptied(before[one.table.id], one.table)}
+        storages = {storage: oid for storage, oid in old.storages.items() if oid not in left_out}
+        rows = _Spans([old.tables[oid] for oid in storages.values()])
+        # The rows of a dropped table may have layouts that neither catalog knows, so its steps are not read.
+        journaled = {storage: oid for storage, oid in storages.items() if oid in new.tables}
+
+        def sent(oid: int) -> SentTable:
+            return (new if storage_number(old.tables[oid]) in new.storages else old).sent(oid)
+
+        async def changes() -> Portions[tuple[SentTable, Change]]:
+            async for some in self._read((timestamp, b""), behind(timestamp), rows.table_of):
+                yield [(sent(rows.table_of(change.key) or 0), change) for change in some]
+
+        async for _ in self._rows(changes, partial(self._steps, journaled, sent)):
+            yield self._taken()
+        if refilled:
+            async for batch in self._empty(old, refilled):
+                yield batch
+            async for _ in self._fill(refilled):
                 yield self._taken()
-        async for batch in self._refill(old, refilled):
-            yield batch
         self._commit()
+
+    async def _rows(
+        self,
+        changes: Callable[[], Portions[tuple[SentTable, Change]]],
+        steps: Callable[[], Portions[tuple[SentTable, journal.Step]]],
+    ) -> AsyncIterator[None]:
+        """Send a transaction's rows, with a pause after each portion. Both arguments are read several times."""
+
+        async def net(part: Callable[[bytes, bytes | None, bytes | None], Versions]) -> AsyncIterator[None]:
+            for send in Order(self._send).passes():
+                async for found in changes():
+                    for table, change in each(found):
+                        send(table, *part(change.key, change.before, change.after))
+                    yield
+
+        replay = Replay(self._send)
+        async for some in steps():
+            for table, step in some:
+                replay.learn(table, step)
+        if replay.has_steps:
+            async for _ in net(replay.earlier):
+                yield
+            async for some in steps():
+                for table, step in some:
+                    replay.send(table, step)
+                yield
+        async for _ in net(replay.later if replay.has_steps else _whole_change):
+            yield
 
     async def _read(self, low: Hint, high: Hint, wanted: Callable[[bytes], object]) -> AsyncIterator[list[Change]]:
         async for hints in self._feed.hints(low, high):
             yield await read_changes(self._coordinator.access, [hint for hint in hints if wanted(hint[1])])
 
-    async def _refill(self, old: _Era, tables: Sequence[SentTable]) -> Batches:
-        """Tables with a new storage, whose rows need not be versions of this transaction: all are sent."""
+    async def _steps(
+        self, storages: Mapping[int, int], sent: Callable[[int], SentTable]
+    ) -> Portions[tuple[SentTable, journal.Step]]:
+        """The transaction's steps in some storages, which are given with the oids of their tables."""
+        reader = journal.StepReader()
+        async for hints in self._feed.hints((self._timestamp, b""), behind(self._timestamp)):
+            steps = reader.read(key for _, key in hints if self._is_piece(key))
+            yield [(sent(storages[step.storage]), step) for step in steps if step.storage in storages]
+
+    # ---- new storages ----------------------------------------------------------------------------
+
+    async def _empty(self, old: _Era, tables: Sequence[SentTable]) -> Batches:
+        """Take away all rows that some tables had before the transaction."""
         emptied: list[SentTable] = []
         for one in tables:
             before = old.tables.get(one.table.id)
@@ -199,7 +271,7 @@ class Decoder:
             if one.table.truncated_epoch > before.epoch:
                 emptied.append(one)
             elif old.sent(before.id).identified:
-                async for batch in self._whole(old.sent(before.id), gone=True):
+                async for batch in self._delete_all(old.sent(before.id)):
                     yield batch
             elif await self._had_rows(before):
                 emptied.append(one)
@@ -208,10 +280,7 @@ class Decoder:
         for one in emptied:
             self._describe(one)
         if emptied:
-            self._messages.append(self._header + pgoutput.truncate([one.oid for one in emptied]))
-        for one in tables:
-            async for batch in self._whole(one, gone=False):
-                yield batch
+            self._add(pgoutput.truncate([one.oid for one in emptied]))
 
     async def _had_rows(self, table: Table) -> bool:
         found = rows_at(self._coordinator, _Spans([table]), Timestamp(self._timestamp - 1))
@@ -220,41 +289,60 @@ class Decoder:
         finally:
             await found.aclose()
 
-    async def _whole(self, table: SentTable, *, gone: bool) -> Batches:
-        """Delete all rows that were there before the transaction, or insert all that are there after it."""
-        action, message = ("delete", table.delete) if gone else ("insert", table.insert)
-        if action in table.actions:
-            async for rows in rows_at(self._coordinator, _Spans([table.table]), Timestamp(self._timestamp - gone)):
-                for row in map(table.decode, _values(each(rows))):
-                    if table.passes(action, row):
-                        self._send(table, message(row))
+    async def _delete_all(self, table: SentTable) -> Batches:
+        if "delete" in table.actions:
+            async for rows in rows_at(self._coordinator, _Spans([table.table]), Timestamp(self._timestamp - 1)):
+                for _, value in each(rows):
+                    if table.passes("delete", row := table.decode(value)):
+                        self._send(table, table.delete(row))
                 yield self._taken()
+
+    def _fill(self, tables: Sequence[SentTable]) -> AsyncIterator[None]:
+        """Send all rows of new storages as new ones. They need not be versions of this transaction."""
+        timestamp, storages = self._timestamp, {storage_number(one.table): one.table.id for one in tables}
+
+        async def changes() -> Portions[tuple[SentTable, Change]]:
+            for table in (one for one in tables if "insert" in one.actions):
+                async for rows in rows_at(self._coordinator, _Spans([table.table]), timestamp):
+                    yield [(table, Change(timestamp, key, None, value)) for key, value in rows]
+
+        async def steps() -> Portions[tuple[SentTable, journal.Step]]:
+            async for some in self._steps(storages, self._era.sent):
+                yield [(table, replace(step, rewrites=True)) for table, step in some]
+
+        return self._rows(changes, steps)
 
     # ---- messages --------------------------------------------------------------------------------
 
     def _send(self, table: SentTable, message: bytes) -> None:
         self._describe(table)
-        self._messages.append(self._header + message)
+        self._add(message)
 
     def _describe(self, table: SentTable) -> None:
         """Begin the transaction and describe the table, unless the consumer has that."""
-        if not self._header:
-            timestamp = self._timestamp
-            self._header = pgoutput.data_header(timestamp - 1, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US)
+        timestamp = self._timestamp
+        if not self.is_inside:
+            self.is_inside, self._now_us = True, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
             number = timestamp & 0x7FFFFFFF | 0x80000000  # the lowest numbers are special in PostgreSQL
-            self._messages.append(
-                self._header + pgoutput.begin(timestamp - 1, timestamp - UNIX_EPOCH_TO_2000_US, number)
-            )
-        if self._described.get(table.oid) != table.description:
+            self._add(pgoutput.begin(timestamp - 1, timestamp - UNIX_EPOCH_TO_2000_US, number))
+        if timestamp > self._start and self._described.get(table.oid) != table.description:
             self._described[table.oid] = table.description
-            self._messages.append(self._header + table.description)
+            self._put(0, table.description)  # a replay describes tables at other places, so this takes no position
+
+    def _add(self, message: bytes) -> None:
+        self._put(self.positions.take(self._timestamp, pgoutput.DATA_HEADER + len(message)), message)
+
+    def _put(self, position: int, message: bytes) -> None:
+        if self._timestamp > self._start:
+            self._messages.append(pgoutput.data_header(position, self._now_us) + message)
 
     def _commit(self) -> None:
-        timestamp = self.position = self._timestamp
-        if self._header:
-            header = pgoutput.data_header(timestamp, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US)
-            self._messages.append(header + pgoutput.commit(timestamp - 1, timestamp, timestamp - UNIX_EPOCH_TO_2000_US))
-            self._header, self.last_commit = b"", timestamp
+        timestamp = self._timestamp
+        if self.is_inside:
+            self.is_inside, self._now_us = False, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
+            self._put(timestamp, pgoutput.commit(timestamp - 1, timestamp, timestamp - UNIX_EPOCH_TO_2000_US))
+            self.positions.end(timestamp)
+        self.position = timestamp
 
     def _taken(self) -> list[bytes]:
         messages, self._messages = self._messages, []
@@ -267,13 +355,22 @@ def _small_ones(due: list[Hint]) -> list[Hint]:
     return due[: bisect_left(due, (cut, b""))]
 
 
-def _values(rows: Iterable[tuple[bytes, bytes]]) -> Iterable[bytes]:
-    return (value for _, value in rows)
+async def _at_once(items: list[T]) -> Portions[T]:
+    yield items
+
+
+def _whole_change(key: bytes, before: bytes | None, after: bytes | None) -> Versions:
+    return before, after
 
 
 def _is_refilled(before: Table | None, table: Table) -> bool:
     """Whether a table is new, or has a new storage with other rows. A mere rewrite has the same ones."""
     return before is None or max(table.truncated_epoch, table.written_epoch) > before.epoch
+
+
+def _is_only_emptied(before: Table | None, table: Table) -> bool:
+    """Whether a table was truncated, and what was written before that can be read by its former definition."""
+    return before is not None and table.truncated_epoch > before.epoch and table.layouts == before.layouts
 
 
 def _redefinition(change: Change) -> snapshots.Change:

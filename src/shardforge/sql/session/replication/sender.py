@@ -13,8 +13,10 @@ from contextlib import aclosing
 from typing import Final
 
 from shardforge.errors import DatabaseError, NetworkError
+from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import preemptible
 from shardforge.shard.waiting import Signal, cancel_all
+from shardforge.sql.catalog.replication.row_positions import lowest_row
 from shardforge.sql.catalog.replication.slots import Slot
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication import pgoutput
@@ -22,6 +24,7 @@ from shardforge.sql.session.replication.decoder import Decoder
 from shardforge.sql.session.replication.slots import SessionSlots
 from shardforge.sql.session.settings.parameters import milliseconds
 from shardforge.sql.session.state import SessionState
+from shardforge.versions import ClusterVersion
 
 KEEPALIVE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 0.1
@@ -41,10 +44,10 @@ class Sender:
         self._session, self._slots, self._slot, self._decoder = session, slots, slot, decoder
         self._clock = session.instance.clock
         self._state = session.sending[slot.name]
-        self._state.streams, self._state.sent, self._state.heard_us = True, decoder.position, self._clock.wall_us()
+        self._state.streams, self._state.sent, self._state.heard_us = True, decoder.sent, self._clock.wall_us()
         self._state.flushed = 0
-        if decoder.position > slot.kept:  # the consumer passes over changes that it has not confirmed
-            decoder.last_commit = decoder.position
+        self._is_inside = False
+        """Whether a transaction has been written in part."""
         self._heard_ns = self._stored_ns = self._clock.monotonic_ns()
         self._timeout_seconds = milliseconds(session.settings.show("wal_sender_timeout")) / 1000 or math.inf
         """A consumer that says nothing for so long has gone."""
@@ -77,10 +80,13 @@ class Sender:
         while True:
             async with aclosing(decoder.messages()) as batches:
                 async for batch in batches:
+                    if decoder.positions.spare_until > self._slot.spare_until:
+                        await self._store()  # restart_lsn is below a position before the consumer has that
                     async with self._writing:
-                        self._state.sent = decoder.position  # no keepalive can come before the batch any more
+                        # No keepalive can come before the batch any more.
+                        self._state.sent, self._is_inside = decoder.sent, decoder.is_inside
                         await write(batch)
-            self._state.sent = decoder.position
+            self._state.sent = decoder.sent
             await decoder.wait(KEEPALIVE_SECONDS / 2)
 
     async def _attend(self, write: Write) -> None:
@@ -89,7 +95,10 @@ class Sender:
             async with self._writing:
                 now_us = self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
                 silent = self._silence_seconds > self._timeout_seconds / 2
-                await write([pgoutput.keepalive(self._state.sent, now_us, answer=silent)])
+                # pgjdbc confirms a keepalive by itself if the last message lies before what its user has confirmed.
+                # A row may well do so while earlier transactions still wait in the user's queue.
+                position = self._slot.confirmed if self._is_inside else self._state.sent
+                await write([pgoutput.keepalive(position, now_us, answer=silent)])
             pause = self._timeout_seconds / 8  # a consumer is asked in good time, however short its timeout is
             await self._clock.sleep(min(ANSWER_SECONDS, pause))
             await self._asked.wait(min(KEEPALIVE_SECONDS, pause))
@@ -110,13 +119,17 @@ class Sender:
     @property
     def _has_confirmed(self) -> bool:
         """Whether the consumer has confirmed changes that the slot still has."""
-        return self._slot.confirmed < min(self._state.flushed, self._decoder.last_commit)
+        return self._slot.confirmed < min(self._state.flushed, self._decoder.positions.last_commit)
 
     async def _store(self) -> None:
         state, self._stored_ns = self._state, self._clock.monotonic_ns()
-        # Some consumers confirm only changes, and never a keepalive. Their slots must not age while nothing happens.
-        kept = state.sent if state.flushed >= self._decoder.last_commit else state.flushed
-        self._slot = await self._slots.confirm(state.slot, state.flushed, kept)
+        confirmed = Timestamp(max(state.flushed, self._slot.confirmed))
+        positions = self._decoder.positions
+        kept, numbering = positions.restart(confirmed, self._decoder.position)
+        if not self._session.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+            # Nodes of 0.3.0 show this as restart_lsn. They send only what follows `kept` all the same.
+            confirmed = Timestamp(min(confirmed, lowest_row(kept, numbering)))
+        self._slot = await self._slots.confirm(state.slot, confirmed, kept, numbering, positions.spare_until)
 
     async def close(self) -> None:
         """Store the last confirmation, and give the slot back."""

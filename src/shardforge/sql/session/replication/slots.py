@@ -18,7 +18,16 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.shard.calls import NOTHING
 from shardforge.sql.catalog.replication import slots
-from shardforge.sql.catalog.replication.slots import PLUGIN, SLOTS_MAX, Sending, Slot, SlotState, all_slots, change_slot
+from shardforge.sql.catalog.replication.slots import (
+    PLUGIN,
+    SLOTS_MAX,
+    Numbering,
+    Sending,
+    Slot,
+    SlotState,
+    all_slots,
+    change_slot,
+)
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
@@ -119,7 +128,9 @@ class SessionSlots:
         else:
             del self._session.sending[slot.name]
 
-    async def confirm(self, name: str, confirmed: int, kept: int) -> Slot:
+    async def confirm(
+        self, name: str, confirmed: int, kept: int, numbering: Numbering | None = None, spare_until: int = 0
+    ) -> Slot:
         """Move a slot of this session on; it never goes back. Raises: 55006 if it is another's by now, 55000."""
 
         async def moved(slot: Slot | None) -> Slot:
@@ -127,7 +138,10 @@ class SessionSlots:
                 raise QueryError(f'replication slot "{name}" was taken by another session', "55006")
             if slot.lost:
                 raise _lost(slot)
-            return replace(slot, confirmed=max(slot.confirmed, confirmed), kept=max(slot.kept, kept))
+            slot = replace(
+                slot, confirmed=max(slot.confirmed, confirmed), spare_until=max(slot.spare_until, spare_until)
+            )
+            return replace(slot, kept=kept, numbering=numbering) if kept > slot.kept else slot
 
         slot = await change_slot(self._session.coordinator, name, moved)
         assert slot is not None, "it is not dropped"

@@ -1,13 +1,8 @@
-"""The messages for the rows of published tables, and their order within a transaction.
-
-A feed has the net change of each row, and not the order of the statements. A subscriber checks unique keys row by row,
-so a value must be given up before another row takes it. Hence deletes come first and inserts last, and an update that
-gives up a value that an update takes is sent as a delete and a later insert.
-"""
+"""The messages for the rows of published tables."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import unsupported
@@ -27,12 +22,8 @@ from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import output_function, send_function
 
 Row: TypeAlias = tuple[Any, ...]
-Send: TypeAlias = Callable[["SentTable", bytes], None]
-Pass: TypeAlias = Callable[["SentTable", bytes | None, bytes | None], None]
 
-TAKEN_MAX: Final = 200_000
-"""If the updates of a transaction take more unique values, each value counts as taken."""
-_OPAQUE: Final = b"?"
+OPAQUE: Final = b"?"
 """Begins what stands for a key that is not computed. Any other update of the transaction may take that key."""
 
 
@@ -58,7 +49,7 @@ class SentTable:
         self.actions = {action for one in by for action in one.publication.actions}
         change = ChangePlanner(catalog).of_table(table)
         writer = RowWriter(table, change.index_expressions, change.index_predicates)
-        self.decode = writer.decode
+        self.decode, self._row_key = writer.decode, writer.row_key
         unique = [index for index in writer.indexes if index.index.unique]
         self.unique = bool(unique)
         self._computed = [index for index in unique if not _runs_code(index.index)]
@@ -92,10 +83,14 @@ class SentTable:
         filters = self._filters.get(action)
         return row is not None and (filters is None or any(passes(row, self._context) for passes in filters))
 
+    def key_of(self, stored: bytes) -> bytes:
+        """The key of a stored row."""
+        return self._row_key(self.decode(stored))
+
     def unique_keys(self, row: Row) -> set[bytes]:
         """The row's keys in the unique indexes, but for the primary one."""
         keys = {entry.key for index in self._computed for entry in index.entries(row, self._context) if entry.unique}
-        return keys | {_OPAQUE + repr([places, *[row[at] for at in places]]).encode() for places in self._opaque}
+        return keys | {OPAQUE + repr([places, *[row[at] for at in places]]).encode() for places in self._opaque}
 
     def insert(self, row: Row) -> bytes:
         """The message for a new row."""
@@ -141,74 +136,3 @@ def _writer(type_oid: int, form: Format) -> Callable[[Any], bytes]:
         return send_function(type_oid, form.settings)
     output, encoding = output_function(type_oid, form.settings), form.settings.client_encoding
     return lambda value: encode(output(value), encoding)
-
-
-class Order:
-    """Sends the changes of one transaction. Give each of `passes` all of them, as (table, stored row before, after)."""
-
-    def __init__(self, send: Send) -> None:
-        self._send = send
-        self._taken: set[bytes] | None = set()
-        """The unique keys that updates take; None: too many to be kept."""
-        self._moves = 0
-        self._inserts = False
-
-    def passes(self) -> Iterator[Pass]:
-        """One pass is enough unless tables have unique indexes beside their primary keys."""
-        yield self._first
-        if self._moves:
-            yield self._give_up
-            yield self._move
-        if self._inserts:
-            yield self._insert
-
-    def _first(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
-        old, new = _visible(table, before, after)
-        if new is None:
-            if old is not None:
-                self._send(table, table.delete(old))
-        elif old is None:
-            if table.unique:
-                self._inserts = True
-            else:
-                self._send(table, table.insert(new))
-        elif not table.unique or table.unique_keys(old) == (keys := table.unique_keys(new)):
-            self._send(table, table.update(old, new))
-        else:
-            self._moves += 1
-            if self._taken is not None:
-                self._taken |= keys - table.unique_keys(old)
-                self._taken = None if len(self._taken) > TAKEN_MAX else self._taken
-
-    def _give_up(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
-        if (moved := self._moved(table, before, after)) and moved[2]:
-            self._send(table, table.delete(moved[0]))
-
-    def _move(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
-        if moved := self._moved(table, before, after):
-            old, new, apart = moved
-            self._send(table, table.insert(new) if apart else table.update(old, new))
-
-    def _moved(self, table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row, Row, bool] | None:
-        """Of an update that changes unique keys: both rows, and whether it goes as a delete and an insert."""
-        old, new = _visible(table, before, after) if table.unique else (None, None)
-        if old is None or new is None or (had := table.unique_keys(old)) == (has := table.unique_keys(new)):
-            return None
-        taken, alone = self._taken, self._moves == 1
-        wanted = not alone and any(taken is None or key in taken or key.startswith(_OPAQUE) for key in had - has)
-        return old, new, wanted and table.actions >= {"insert", "delete"}
-
-    def _insert(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
-        old, new = _visible(table, before, after) if table.unique else (None, None)
-        if old is None and new is not None:
-            self._send(table, table.insert(new))
-
-
-def _visible(table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row | None, Row | None]:
-    """A row before and after, as far as the subscriber has it. An update may move it across the row filter."""
-    action = "insert" if before is None else "delete" if after is None else "update"
-    if action not in table.actions or not (before is None or table.identified):
-        return None, None
-    old = None if before is None else table.decode(before)
-    new = None if after is None else table.decode(after)
-    return old if table.passes(action, old) else None, new if table.passes(action, new) else None

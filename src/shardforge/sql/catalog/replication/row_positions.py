@@ -1,0 +1,88 @@
+"""The positions of a stream's rows. PURE.
+
+A transaction ends at its timestamp, and the next one may end a microsecond later. So its rows cannot lie between the
+two. They are counted instead, and the count follows the timestamps at a distance, which is room for large transactions.
+To a consumer each transaction looks like one of PostgreSQL that has written its rows a while before its commit.
+
+Invariants: no two rows of a slot have the same position. A row ends before its commit, so to confirm a row never
+confirms its transaction. A stream that begins where a slot's versions are kept gives each row the same position again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import islice
+from typing import Final
+
+from shardforge.ids import Timestamp
+from shardforge.sql.catalog.replication.slots import Numbering, Slot
+
+ROOM: Final = 10_000_000
+"""The count stays so far behind the timestamps, where it can."""
+SPARE: Final = 1 << 48
+"""No timestamp is below this, so the positions there are free for rows that find no room."""
+RESTARTS_MAX: Final = 10_000
+"""Of more unconfirmed transactions, every second one is forgotten. The slot then keeps a little more than it must."""
+
+
+def lowest_row(kept: Timestamp, numbering: Numbering) -> int:
+    """No row of a later transaction has a lower position, unless it is a spare one."""
+    return max(numbering.next_row, kept - ROOM)
+
+
+def restart_position(slot: Slot) -> int:
+    """`restart_lsn`. Debezium refuses to start if that is above the position of the last row that it has had."""
+    if slot.spare_until > slot.kept:
+        return 1
+    return slot.confirmed if slot.numbering is None else min(slot.confirmed, lowest_row(slot.kept, slot.numbering))
+
+
+class Positions:
+    """The count of one stream, from where its slot's versions are kept."""
+
+    def __init__(self, slot: Slot) -> None:
+        # The first rows lie behind the slot's snapshot, because some consumers keep a key's highest position.
+        self._last = slot.numbering or Numbering(Timestamp(0), slot.kept + 1)
+        self._next = self._last.next_row
+        self.spare_until = slot.spare_until
+        self._restarts: deque[tuple[Timestamp, Numbering]] = deque()
+        """For each unconfirmed transaction: the last timestamp before it, and the count there."""
+
+    @property
+    def last_commit(self) -> Timestamp:
+        """The end of the last transaction that had something to send."""
+        return self._last.commit
+
+    def take(self, commit: Timestamp, size: int) -> int:
+        """The position of a transaction's next message, which has so many bytes."""
+        position = max(self._next, commit - ROOM)
+        if position == self._last.commit:  # a consumer that has stopped there looks for that position when it is back
+            position += 1
+        self._next = position + 1
+        if position + size + 1 < commit:
+            return position
+        self.spare_until = max(self.spare_until, commit)
+        return position % SPARE
+
+    def end(self, commit: Timestamp) -> None:
+        """A transaction has all its positions."""
+        if len(self._restarts) >= RESTARTS_MAX:
+            self._restarts = deque(islice(self._restarts, 0, None, 2))
+        self._restarts.append((Timestamp(commit - 1), self._last))
+        self._last = Numbering(commit, self._next)
+
+    def restart(self, confirmed: Timestamp, decoded: Timestamp) -> tuple[Timestamp, Numbering]:
+        """The latest timestamp at which the next stream can begin, and the count there.
+
+        `decoded`: all transactions up to it have ended. Some consumers confirm only changes, and never a keepalive.
+        Their slots must not age while nothing happens, so the answer may lie beyond `confirmed`.
+        """
+        restarts = self._restarts
+        if confirmed >= self._last.commit:
+            restarts.clear()
+        if not restarts:
+            return decoded, self._last
+        while len(restarts) > 1 and restarts[1][1].commit <= confirmed:
+            restarts.popleft()
+        before, numbering = restarts[0]
+        return min(confirmed, before), numbering

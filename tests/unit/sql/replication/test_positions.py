@@ -1,0 +1,129 @@
+"""Each row has a position of its own before its commit, and the same one in every stream of its slot."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import msgspec
+import pytest
+
+from shardforge.sql.catalog.replication import row_positions
+from shardforge.sql.catalog.replication.row_positions import ROOM, SPARE, Positions, restart_position
+from shardforge.sql.catalog.replication.slots import Slot, decode_slot
+from shardforge.sql.session.replication import decoder, pgoutput
+from shardforge.txn import feed
+from shardforge.versions import ClusterVersion
+from tests.pairs import pair
+from tests.unit.sql.replication.streams import CREATE, replicating, sent, start
+
+NOW = 1_800_000_000_000_000
+SIZE = 100
+
+
+def numbered(count, commit, rows):
+    taken = [count.take(commit, SIZE) for _ in range(rows)]
+    count.end(commit)
+    return taken
+
+
+def test_the_rows_of_large_neighbours_ascend_and_end_before_their_commits():
+    count, first = Positions(Slot("s", 1, NOW, NOW)), NOW + 2 * ROOM
+    taken = [one for commit in range(first, first + 3) for one in numbered(count, commit, 100_000)]
+    assert taken == list(range(first - ROOM, first - ROOM + 300_000))
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_stream_begins_again_wherever_its_consumer_has_confirmed(monkeypatch, seed):
+    monkeypatch.setattr(row_positions, "ROOM", 500)  # so that some rows find none
+    monkeypatch.setattr(row_positions, "RESTARTS_MAX", 4)
+    chance, slot, commit, history = random.Random(seed), Slot("s", 1, NOW, NOW), NOW, {}
+    count, slots = Positions(slot), []
+    for _ in range(60):
+        previous, commit = commit, commit + chance.choice((1, 1, 2, 150, 520, 3000))
+        history[commit] = numbered(count, commit, chance.choice((1, 3, 50, 700)))
+        assert previous not in history[commit]
+        assert max(history[commit]) + SIZE + 1 < commit
+        if chance.random() < 0.2:
+            confirmed = chance.randint(slot.confirmed, commit)
+            kept, numbering = count.restart(confirmed, commit)
+            assert not any(confirmed < one <= kept for one in history)
+            slots.append(slot := Slot("s", 1, confirmed, kept, numbering=numbering, spare_until=count.spare_until))
+            assert all(restart_position(slot) <= min(rows) for end, rows in history.items() if end > kept)
+    every = [position for rows in history.values() for position in rows]
+    assert len(set(every)) == len(every)
+    for slot in slots:
+        again, left = Positions(slot), {end: rows for end, rows in history.items() if end > slot.kept}
+        assert {end: numbered(again, end, len(rows)) for end, rows in left.items()} == left
+
+
+def test_a_slot_of_the_previous_release_goes_on_behind_the_rows_that_it_has_sent():
+    stored = {"name": "s", "database": 1, "confirmed": NOW - 5, "kept": NOW, "temporary": False, "user": 0, "lost": ""}
+    count = Positions(decode_slot(msgspec.msgpack.encode(stored)))
+    assert count.restart(NOW - 5, NOW + 10)[0] == NOW + 10
+    assert numbered(count, NOW + 1000, 2) == [NOW + 1, NOW + 2]
+
+
+async def test_a_consumer_that_confirms_a_row_gets_its_transaction_again_with_the_same_positions(monkeypatch):
+    async with pair() as both:
+        client, here, there = await both.connect(), both.node.address[1], both.port
+        await client.execute("CREATE TABLE t (a int PRIMARY KEY, b int UNIQUE); CREATE PUBLICATION p FOR TABLE t")
+        await client.execute(CREATE)
+        await client.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 20) g")
+        await client.execute("UPDATE t SET a = a + 1; DELETE FROM t WHERE a < 9")
+        await client.execute("INSERT INTO t SELECT g, g FROM generate_series(101, 130) g")
+        first, second, third = whole = await sent(here, client)
+        every = [position for one in whole for position in one.positions]
+        assert every == sorted(set(every))
+        for module in (feed, decoder):  # the transactions are large ones from here on
+            monkeypatch.setattr(module, "BATCH", 7)
+        assert await sent(there, client, position=second.end, confirm=first.end) == [third]
+        assert await sent(here, client, confirm=second.positions[-1] + 1) == [second, third]
+        assert await sent(there, client, position=second.positions[3], confirm=second.end) == [second, third]
+        assert await sent(here, client, position=third.end - 1) == [third]  # release 0.3.0 gave its rows this position
+
+
+@pytest.mark.parametrize("case", ["plain", "no room", "amid an upgrade"])
+async def test_restart_lsn_is_not_above_a_row_that_is_still_to_be_confirmed(monkeypatch, case):
+    async with pair() as both:
+        client = await both.connect()
+        await client.execute("CREATE TABLE t (a text); CREATE PUBLICATION p FOR TABLE t")
+        await client.execute(CREATE)
+        await client.execute("INSERT INTO t VALUES ('first')")
+        await client.execute("INSERT INTO t VALUES ('second')")
+        if case == "no room":
+            take = Positions.take
+            monkeypatch.setattr(Positions, "take", lambda self, commit, _: take(self, commit, 2 * ROOM))
+        if case == "amid an upgrade":
+            monkeypatch.setattr(both.other.host.gate, "allows", lambda since: since < ClusterVersion.V0_4)
+        first, second = await sent(both.port, client)
+        await sent(both.port, client, confirm=first.end)
+        assert (second.positions[0] < SPARE) == (case == "no room")
+        shown = "confirmed_flush_lsn" if case == "amid an upgrade" else "restart_lsn"  # as a node of 0.3.0 does
+        assert await client.fetchval(f"SELECT {shown} FROM pg_replication_slots") <= second.positions[0]
+        assert await sent(both.port, client) == [second]
+
+
+async def test_a_keepalive_amid_a_transaction_does_not_name_unconfirmed_ones(monkeypatch):
+    async def forever(*_):
+        await asyncio.Event().wait()
+        yield
+
+    async with pair() as both:
+        client = await both.connect()
+        await client.execute("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")
+        created = await client.fetchval("SELECT lsn FROM pg_create_logical_replication_slot('s', 'pgoutput')")
+        await client.execute("INSERT INTO t VALUES (1)")
+        await client.execute("INSERT INTO t VALUES (2); TRUNCATE t")
+        monkeypatch.setattr(decoder.Decoder, "_fill", forever)
+        with await replicating(both.port) as consumer:
+            await consumer.rows(start())
+            inserts, keepalives = 0, []
+            while not keepalives:
+                consumer.send(pgoutput.status(0, 0, 0, answer=True))
+                for message in await consumer.receive(0.05):
+                    if message[0] != pgoutput.KEEPALIVE:
+                        inserts += message[pgoutput.DATA_HEADER] == pgoutput.INSERT
+                    elif inserts == 2:
+                        keepalives.append(pgoutput.read_keepalive(message)[0])
+            assert keepalives[0] == created
