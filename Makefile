@@ -24,7 +24,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak chaos-soak spread-soak disk-soak combination-soak plan-soak sim sim-soak cut-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak plan-soak sim sim-soak cut-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} $(RUNS)/bin/shardforge start
@@ -153,6 +153,9 @@ plan-soak: $(READY) $(RUNS)/.ready  ## 50,000 random queries with and without th
 
 failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the controller of three fifty times under writers; about 5 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.failover --kills 50
+
+debezium-soak: $(READY) $(RUNS)/.ready  ## kill -9 Debezium and a node ten times amid large transactions; needs a JDK, and Debezium's jars in DEBEZIUM_LIBS; about 5 minutes
+	$(RUNS)/bin/python -m tests.e2e.harnesses.debezium "$${DEBEZIUM_LIBS:?names the folder of the jars}"
 
 sim: $(READY)  ## a simulated cluster under faults: every workload, ten seeds
 	$(BIN)/shardforge sim --runs 10
