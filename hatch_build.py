@@ -42,7 +42,7 @@ COMPILED: Final = {
         "waiting weights"
     ),
     "shard.leader": "commits endings garbage inbox leader load locking locks marks reads resolution service validation",
-    "shard.oracle": "authority client timestamps",
+    "shard.oracle": "authority client cluster_time timeline timestamps",
     "sql.bulk": "framing",
     "sql.catalog": "following store tablelocks",
     "sql.execute": (

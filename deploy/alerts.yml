@@ -39,6 +39,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} have too few working copies."
+      - alert: ShardForgeClockWrong
+        expr: shardforge_clock_wrong == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the cluster's time."
       - alert: ShardForgeDiskFull
         expr: shardforge_disk_full == 1
         labels: {severity: critical}

@@ -29,6 +29,7 @@ from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
 from shardforge.backup.place import Place
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
+from shardforge.shard.oracle.timeline import Segment, Timeline
 from shardforge.txn.history import Wanted
 
 FORMAT: Final = 1
@@ -79,6 +80,8 @@ class Started(msgspec.Struct, frozen=True):
     host: str = ""
     process: int = 0
     """The id of the process that makes the backup."""
+    timeline: tuple[Segment, ...] = ()
+    """As in `Backup`."""
 
 
 class File(msgspec.Struct, frozen=True):
@@ -105,6 +108,13 @@ class Backup(msgspec.Struct, frozen=True):
     version: str
     """The version of the product that made the backup."""
     seconds: float = 0.0
+    timeline: tuple[Segment, ...] = ()
+    """The segments that date the timestamps from `since` to `until`."""
+
+    @property
+    def time_us(self) -> int:
+        """The time whose state it brings, in microseconds since 1970."""
+        return Timeline(self.timeline).time_of(self.until)
 
     @property
     def size(self) -> int:
@@ -131,7 +141,7 @@ class Survey(NamedTuple):
 
 
 def id_of(timestamp: Timestamp) -> str:
-    """The name of a backup: the moment whose state it brings, in UTC."""
+    """The name of a backup: the timestamp whose state it brings, written as a time in UTC."""
     return f"{datetime.fromtimestamp(timestamp // 1_000_000, UTC):%Y%m%dT%H%M%S}.{timestamp % 1_000_000:06}Z"
 
 
@@ -307,8 +317,13 @@ def chain(backups: Sequence[Backup], last: Backup) -> list[Backup]:
     return found[::-1]
 
 
+def timeline_of(backups: Sequence[Backup]) -> Timeline:
+    """The timeline that dates all that some backups hold."""
+    return Timeline(sorted({segment for backup in backups for segment in backup.timeline}))
+
+
 def moments(backups: Sequence[Backup]) -> Iterator[tuple[Timestamp, Timestamp]]:
-    """The spans of time that can be restored, each moment in them; one with two equal ends is a single moment."""
+    """The spans of timestamps that can be restored, each one in them; one with two equal ends is a single moment."""
     first = last = Timestamp(0)
     for backup in backups:
         if last and backup.since <= last:

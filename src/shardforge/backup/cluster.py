@@ -14,6 +14,7 @@ import msgspec
 from shardforge.backup.plan import Selection
 from shardforge.ids import Timestamp
 from shardforge.shard.oracle.horizon import Hold
+from shardforge.shard.oracle.timeline import Segment, Timeline
 from shardforge.txn.history import Wanted
 from shardforge.txn.holds import OF_SLOT
 
@@ -40,12 +41,12 @@ class PlaceState(NamedTuple):
     continuous: bool
 
 
-def backups_in(holds: Mapping[str, Hold]) -> list[PlaceState]:
+def backups_in(holds: Mapping[str, Hold], timeline: Timeline) -> list[PlaceState]:
     """The places that the cluster keeps something for."""
     found = []
     for place in sorted({re.split("[+=]", name)[0] for name in holds if not name.startswith(OF_SLOT)}):
         last, full = holds.get(place), holds.get(full_hold(place))
-        times = [0 if hold is None else hold.timestamp for hold in (last, full)]
+        times = [0 if hold is None else timeline.time_of(hold.timestamp) for hold in (last, full)]
         running = sum(name.startswith(f"{place}+") for name in holds)
         found.append(PlaceState(place, times[0], times[1], running, last is not None and last.versions))
     return found
@@ -61,6 +62,8 @@ class Held(msgspec.Struct, frozen=True):
     """The same timestamp for the last full backup."""
     size_bytes: int
     """About how much the cluster holds, each row once."""
+    timeline: tuple[Segment, ...] = ()
+    """The segments that date the three timestamps, and all between them."""
 
 
 class Page(msgspec.Struct, frozen=True):

@@ -27,6 +27,7 @@ from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
+from shardforge.shard.oracle.timeline import Timeline
 from shardforge.txn.history import Wanted
 
 FILE_BYTES: Final = 32 << 20
@@ -108,6 +109,7 @@ async def _make(
         tuple(place.files),
         __version__,
         round(time.monotonic() - began, 3),
+        started.timeline,
     )
     await archive.write(f"{place.id}/manifest", backup)
     if backup.full:
@@ -141,7 +143,8 @@ async def _unfinished(cluster: Cluster, archive: Archive) -> _Place | None:
     for name, started in (await archive.unfinished()).items():
         if started is not None and started.process != NOBODY:
             is_local = started.host == socket.gethostname()
-            if not is_local and now - started.wanted.until < OTHERS_SECONDS * 1_000_000:
+            began_us = Timeline(started.timeline).time_of(started.wanted.until)
+            if not is_local and now - began_us < OTHERS_SECONDS * 1_000_000:
                 continue  # it may be at work
             if is_local and started.process != os.getpid() and _runs(started.process):
                 raise QueryError(f"process {started.process} is making a backup there", "55006")
@@ -238,7 +241,8 @@ async def _begin(cluster: Cluster, archive: Archive, *, full: bool, every_change
     after = Timestamp(0) if base is None else base.until
     host, process = socket.gethostname(), os.getpid()
     wanted = Wanted(after, since, until)
-    started = Started(wanted, "" if base is None else base.id, hold, held.size_bytes, host, process)
+    timeline = Timeline(held.timeline).between(since, until)
+    started = Started(wanted, "" if base is None else base.id, hold, held.size_bytes, host, process, timeline)
     made = id_of(until)
     await archive.write(f"{made}/started", started)
     return _Place(made, started, [], b"")
@@ -248,7 +252,7 @@ def _base(backups: Sequence[Backup], held: Held) -> Backup | None:
     """The backup to continue: this cluster's last one, or its last full one where the chain gets long; None: none."""
     known = {backup.until: backup for backup in backups}
     last, newest_full = known.get(held.last), known.get(held.full)
-    if newest_full is None or held.timestamp - newest_full.until > FULL_SECONDS * 1_000_000:
+    if newest_full is None or Timeline(held.timeline).age_us(held.full, held.timestamp) > FULL_SECONDS * 1_000_000:
         return None
     return newest_full if last is None or len(chain(backups, last)) >= CHAIN_MAX else last
 

@@ -71,6 +71,8 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     """Databases, and tables in them, that are there since it was finished; table 0: the whole database."""
     attempt: int = 0
     """Tells the plan from those of earlier restores of that name, which other nodes may remember."""
+    renewed: Timestamp = Timestamp(0)
+    """The timestamp from which `expires_us` counts."""
 
 
 _state_decoder = msgspec.msgpack.Decoder(_State)
@@ -116,11 +118,13 @@ class LocalCluster:
         place = name.partition("+")[0]
         rows = await self._holds.rows()
         last, full = rows.get(place), rows.get(full_hold(place))
+        oldest = min([timestamp, *(hold.timestamp for hold in (last, full) if hold is not None)])
         return Held(
             timestamp,
             Timestamp(0) if last is None else last.timestamp,
             Timestamp(0) if full is None else full.timestamp,
             await self._history.size_bytes(),
+            self._coordinator.oracle.timeline.between(oldest, timestamp),
         )
 
     async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
@@ -150,7 +154,7 @@ class LocalCluster:
             if state is not None and state.finished and self._stand(state.made):
                 return Landing((), b"", (FINISHED_NOTICE,))  # who was interrupted at its end has not heard of it
             if state is None or state.finished:
-                state = _State(self._expiry(), attempt=await self._coordinator.oracle.next())
+                state = await self._renewed(_State(0, attempt=await self._coordinator.oracle.next()))
                 plan = await Planner(self._catalog, Contents(_decoded(catalog))).plan(wanted)
                 self._plans[name] = _planned(state.attempt, plan)  # raises for what cannot be restored
                 await put_locked(transaction, {_plan_key(name): _encode(plan), _state_key(name): _encode(state)})
@@ -164,7 +168,7 @@ class LocalCluster:
 
         async def note(transaction: Transaction) -> None:
             state = _unfinished(await _locked_state(transaction, name))
-            noted = replace(state, expires_us=self._expiry(), position=max(state.position, position))
+            noted = await self._renewed(replace(state, position=max(state.position, position)))
             transaction.put(_state_key(name), _encode(noted))
 
         now = self._instance.clock.monotonic_ns()
@@ -211,7 +215,7 @@ class LocalCluster:
         self._check_surroundings(changes)
         writes |= {key: codec.encode(change.id) for key, change in names.items()}
         writes[_plan_key(name)] = None
-        writes[_state_key(name)] = _encode(_State(self._expiry(), finished=True, made=_made(changes)))
+        writes[_state_key(name)] = _encode(await self._renewed(_State(0, finished=True, made=_made(changes))))
         for lock in await transaction.lock(sorted(names), LockStrength.UPDATE, WaitPolicy.BLOCK):
             change = names[lock.key]
             if lock.value is not None and codec.decode_int(lock.value) != change.id:
@@ -273,7 +277,7 @@ class LocalCluster:
             await clock.sleep(LOOK_SECONDS)
             try:
                 for name, state in (await self._states()).items():
-                    if state.expires_us < clock.wall_us():
+                    if self._coordinator.oracle.has_expired(state.renewed, state.expires_us):
                         await transact(self._coordinator, partial(self._expire, name, state))
                         self._catalog.purge_wanted.set()
             except DatabaseError as error:
@@ -287,8 +291,10 @@ class LocalCluster:
 
     # ---- what is written down --------------------------------------------------------------------
 
-    def _expiry(self) -> int:
-        return self._instance.clock.wall_us() + int(RESTORE_SECONDS * 1e6)
+    async def _renewed(self, state: _State) -> _State:
+        oracle = self._coordinator.oracle
+        now = await oracle.next()
+        return replace(state, expires_us=oracle.expiry_us(now, RESTORE_SECONDS), renewed=now)
 
     async def _state(self, name: str) -> _State | None:
         data = await self._coordinator.read_latest(_state_key(name))

@@ -38,7 +38,8 @@ _encode = msgspec.msgpack.Encoder().encode
 class Restored(NamedTuple):
     """The result of a restore."""
 
-    at: Timestamp
+    at: int
+    """The time of the state, in microseconds since 1970."""
     rows: int
     """Index entries included."""
     notices: list[str]
@@ -98,7 +99,7 @@ async def restore(
         for _, task in sending:
             task.cancel()
     await patient(lambda: cluster.finish_restore(name))
-    return Restored(state.at, total, [*notices, *landing.notices])
+    return Restored(state.time_us, total, [*notices, *landing.notices])
 
 
 def _name(archive: Archive, state: State, wanted: Selection) -> str:

@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import AsyncGenerator, Sequence
 from datetime import datetime
 
-from shardforge.backup.archive import Archive, Backup, File, chain, moments
+from shardforge.backup.archive import Archive, Backup, File, chain, moments, timeline_of
 from shardforge.backup.blocks import Block
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
@@ -58,7 +58,13 @@ class State:
         for backup in backups:
             if at < backup.until < at + within_us:
                 return cls(archive, chain(backups, backup), backup.until)
-        raise QueryError(f"the backups do not have the moment {shown(at)}", "22023", hint=_nearest(backups, at))
+        moment = shown(timeline_of(backups).time_of(at))
+        raise QueryError(f"the backups do not have the moment {moment}", "22023", hint=_nearest(backups, at))
+
+    @property
+    def time_us(self) -> int:
+        """The time of the state, in microseconds since 1970."""
+        return timeline_of(self.backups).time_of(self.at)
 
     @property
     def size_bytes(self) -> int:
@@ -191,19 +197,27 @@ def _inside(rows: Versions, spans: Sequence[Span]) -> Versions:
     return found
 
 
-def moment_of(at: datetime) -> tuple[Timestamp, int]:
-    """A moment as `State.find` takes it: a whole second also means a backup that was made in it."""
-    return Timestamp(round(at.timestamp() * 1_000_000)), 0 if at.microsecond else 1_000_000
+async def moment_of(archive: Archive, at: datetime | None) -> tuple[Timestamp | None, int]:
+    """A time as `State.find` takes it: a whole second also means a backup that was made in it."""
+    if at is None:
+        return None, 0
+    backups, time_us = await archive.backups(), round(at.timestamp() * 1_000_000)
+    if any(backup.until == time_us for backup in backups):  # a program has taken it from a manifest
+        return Timestamp(time_us), 0
+    timeline = timeline_of(backups)
+    timestamp = timeline.timestamp_at(time_us)
+    return timestamp, 0 if at.microsecond else timeline.timestamp_at(time_us + 1_000_000) - timestamp
 
 
-def shown(timestamp: Timestamp) -> str:
-    """A moment as people write it, to the second, in the time zone of this machine."""
-    return datetime.fromtimestamp(timestamp // 1_000_000).astimezone().isoformat(" ")
+def shown(time_us: int) -> str:
+    """A time as people write it, to the second, in the time zone of this machine."""
+    return datetime.fromtimestamp(time_us // 1_000_000).astimezone().isoformat(" ")
 
 
 def _nearest(backups: Sequence[Backup], at: Timestamp) -> str:
-    before = [last for _, last in moments(backups) if last <= at]
-    after = [first for first, _ in moments(backups) if first >= at]
+    timeline = timeline_of(backups)
+    before = [timeline.time_of(last) for _, last in moments(backups) if last <= at]
+    after = [timeline.time_of(first) for first, _ in moments(backups) if first >= at]
     found = [f"the last before it is {shown(before[-1])}"] if before else []
     found += [f"the first after it is {shown(after[0])}"] if after else []
     return f"{' and '.join(found).capitalize()}."

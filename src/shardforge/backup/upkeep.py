@@ -8,7 +8,6 @@ from typing import NamedTuple
 from shardforge.backup.archive import Archive, Backup, chain
 from shardforge.backup.gauge import Progress, silent
 from shardforge.errors import DatabaseError
-from shardforge.ids import Timestamp
 
 
 class Verified(NamedTuple):
@@ -44,8 +43,8 @@ async def verify(archive: Archive, only: str = "", progress: Progress = silent) 
     return sorted(found)
 
 
-def expendable(backups: Sequence[Backup], since: Timestamp, bases: Collection[str] = ()) -> list[Backup]:
-    """The backups that no moment from `since` on needs, the newest first; the last full one always stays.
+def expendable(backups: Sequence[Backup], since: int, bases: Collection[str] = ()) -> list[Backup]:
+    """The backups that no moment from the time `since` on needs, the newest first; the last full one always stays.
 
     `bases`: the backups that unfinished ones continue.
     """
@@ -53,20 +52,20 @@ def expendable(backups: Sequence[Backup], since: Timestamp, bases: Collection[st
     for position, backup in enumerate(backups):
         last = position == len(backups) - 1
         # The state at `since` is that of the last backup before it.
-        if last or backups[position + 1].until > since or backup.id in bases:
+        if last or backups[position + 1].time_us > since or backup.id in bases:
             needed.update(one.id for one in chain(backups, backup))
     return [backup for backup in reversed(backups) if backup.id not in needed]
 
 
-async def prune(archive: Archive, since: Timestamp) -> list[str]:
-    """Remove what is not needed to restore moments from `since` on; returns the ids.
+async def prune(archive: Archive, since: int) -> list[str]:
+    """Remove what is not needed to restore moments from the time `since` on; returns the ids.
 
     A backup that continues another goes before that. An unusable one stays until a usable one that is older than
     `since` has superseded it: its manifest may yet be repaired.
     """
     bases = {started.base for started in (await archive.unfinished()).values() if started is not None}
     usable, unusable = await archive.survey()
-    superseded = max((backup.id for backup in usable if backup.full and backup.until <= since), default="")
+    superseded = max((backup.id for backup in usable if backup.full and backup.time_us <= since), default="")
     gone = [backup.id for backup in expendable(usable, since, bases)] + [name for name in unusable if name < superseded]
     for name in sorted(gone, reverse=True):
         await archive.remove(name)

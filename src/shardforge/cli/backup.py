@@ -9,6 +9,7 @@ import os
 import re
 import secrets
 import signal
+import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -23,7 +24,6 @@ from rich.table import Table
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, with_remote, with_tls
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.ids import Timestamp
 
 if TYPE_CHECKING:
     from shardforge.backup.archive import Archive, Backup
@@ -196,7 +196,8 @@ async def _once(cluster: RemoteCluster, archive: Archive, every: int, keep: int)
     made = await make(cluster, archive, every_change=True, keep_seconds=3 * every + 600)
     typer.echo(_line(made))
     if keep:
-        for backup in await remove(archive, Timestamp(made.until - keep * 1_000_000)):
+        now_us = min(made.time_us, time.time_ns() // 1000)  # one clock that is ahead removes nothing
+        for backup in await remove(archive, now_us - keep * 1_000_000):
             typer.echo(f"backup {backup} is removed")
 
 
@@ -222,7 +223,7 @@ def list_(
     json_: Annotated[bool, typer.Option("--json", help="Print the backups' manifests.")] = False,
 ) -> None:
     """List the backups, and the moments that can be restored."""
-    from shardforge.backup.archive import moments
+    from shardforge.backup.archive import moments, timeline_of
     from shardforge.backup.state import shown
 
     async def work() -> list[Backup]:
@@ -240,8 +241,10 @@ def list_(
         table.add_row(one.id, carries, _size(one.size), f"{one.seconds:.1f} s")
     console = Console()
     console.print(table)
+    timeline = timeline_of(backups)
     for first, last in moments(backups):
-        console.print(f"can be restored: {shown(first)}" + ("" if first == last else f" to {shown(last)}"))
+        end = "" if first == last else f" to {shown(timeline.time_of(last))}"
+        console.print(f"can be restored: {shown(timeline.time_of(first))}{end}")
 
 
 @app.command()
@@ -286,7 +289,7 @@ def prune(
     since = datetime.now().astimezone() - timedelta(seconds=seconds_in(keep))
 
     async def work() -> list[str]:
-        return await remove(await _archive(destination, key_file), Timestamp(int(since.timestamp() * 1_000_000)))
+        return await remove(await _archive(destination, key_file), int(since.timestamp() * 1_000_000))
 
     for one in _run(work()):
         typer.echo(f"backup {one} is removed")
@@ -324,7 +327,7 @@ def restore(
         from shardforge.client.backups import RemoteCluster
 
         archive = await _archive(destination, key_file)
-        moment, within_us = (None, 0) if at is None else moment_of(at)
+        moment, within_us = await moment_of(archive, at)
         async with _client(remote) as client:
             cluster = RemoteCluster(client.call)
             wanted = Selection(database, table, name)

@@ -60,7 +60,7 @@ def _show(found: Survey) -> None:
     typer.echo("")
     typer.echo(FORMAT.format("SHARD", "FROM", "VOTERS", "LAST ENTRY", "LAST COMMIT (UTC)", "COMPLETE"))
     for one in found.survivors:
-        typer.echo(FORMAT.format(*_row(one)))
+        typer.echo(FORMAT.format(*_row(one, found.timeline.time_of(one.extent.newest))))
     for shard in found.missing:
         typer.echo(FORMAT.format(shard.id, "none", "", "", "", "NO: all rows are lost"))
     for problem in found.damaged:
@@ -78,13 +78,12 @@ def _show(found: Survey) -> None:
     )
 
 
-def _row(one: Survivor) -> tuple[str, ...]:
-    commit = one.extent.newest
+def _row(one: Survivor, commit_us: int) -> tuple[str, ...]:
     return (
         f"{one.shard.id} meta" if one.shard.id == META_SHARD else str(one.shard.id),
         str(one.directory.node.node_id),
         ", ".join(map(str, one.extent.voters)),
         f"{one.extent.last:,}",
-        f"{datetime.fromtimestamp(commit / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"[:23] if commit else "none of late",
+        f"{datetime.fromtimestamp(commit_us / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"[:23] if commit_us else "none of late",
         "yes" if one.complete else "unknown",
     )

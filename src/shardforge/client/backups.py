@@ -18,6 +18,7 @@ from shardforge.backup.recovery import Restored
 from shardforge.backup.state import moment_of
 from shardforge.backup.transfer import again
 from shardforge.ids import Timestamp
+from shardforge.shard.oracle.timeline import Segment
 from shardforge.txn.history import Wanted
 from shardforge.v1 import database_pb2 as pb
 
@@ -41,7 +42,8 @@ class RemoteCluster:
         """See `Cluster`."""
         answer = await self._call("HoldHistory", pb.HoldHistoryRequest(name=name), CALL_SECONDS)
         last, full = Timestamp(answer.last), Timestamp(answer.last_full)
-        return Held(Timestamp(answer.timestamp), last, full, answer.size_bytes)
+        timeline = tuple(Segment(Timestamp(one.timestamp), one.time_us) for one in answer.timeline)
+        return Held(Timestamp(answer.timestamp), last, full, answer.size_bytes, timeline)
 
     async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
         """See `Cluster`."""
@@ -116,7 +118,7 @@ async def restore(
 ) -> Restored:
     """Restore a backup; see `Client.restore`."""
     archive = await Archive.open(StoredPlace(str(destination)), _path(key_file))
-    moment, within_us = (None, 0) if at is None else moment_of(at)
+    moment, within_us = await moment_of(archive, at)
     return await recovery.restore(RemoteCluster(call), archive, moment, within_us, wanted)
 
 

@@ -15,6 +15,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.keys import without_values
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import Span
+from shardforge.shard.oracle.clocks import is_far, offset_in_words
 from shardforge.shard.previous import release_of
 from shardforge.storage.space import Space
 from shardforge.versions import NEWEST, ClusterVersion
@@ -60,6 +61,8 @@ class NodeStatus(NamedTuple):
     holds_version: bool = False
     excluded: bool = False
     """Whether it must not serve, because of a cut link."""
+    clock_offset_us: int = 0
+    """By how much its clock is ahead of the cluster's time."""
 
 
 class Known(NamedTuple):
@@ -131,6 +134,8 @@ def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tu
         faults.append(f"{_named(silent)} {'does' if len(silent) == 1 else 'do'} not answer")
     if full := [node["id"] for node in nodes if node["alive"] and node["disk"] == "full"]:
         faults.append(f"the disk is full at {_named(full)}")
+    wrong_clocks = {node["id"]: node["clock_offset_us"] for node in nodes if node["alive"] and node["clock_wrong"]}
+    faults += [f"the clock of node {node} is {offset_in_words(offset)}" for node, offset in wrong_clocks.items()]
     if count := found["unavailable_shards"]:
         faults.append(f"{count} of {shards} shards {'has' if count == 1 else 'have'} no leader")
         return UNAVAILABLE, f"The cluster is unavailable in part: {', and '.join(faults)}."
@@ -169,6 +174,8 @@ def _node(figures: NodeStatus) -> dict[str, Any]:
         "disk_bytes": None if figures.space is None else figures.space.total,
         "repaired": list(figures.repaired),
         "loop_lag_ms": round(figures.lag_ms, 1),
+        "clock_offset_us": figures.clock_offset_us,
+        "clock_wrong": is_far(figures.clock_offset_us),
         "joined_us": member.joined_us,
         "locality": member.locality,
         "machine": member.machine or member.id,

@@ -250,6 +250,7 @@ class Operations:
                 host.space if host.space.total else None,
                 host.repaired,
                 self._live.now.cluster.hold_version,
+                clock_offset_us=self._peering.timekeeper.offset_us,
             )
         if controller is None:
             return NodeStatus(member, False, serving == member.id, 0, leaders, 0.0, 0.0)
@@ -267,6 +268,7 @@ class Operations:
             None if report is None or not report.disk_bytes else report.space,
             () if report is None else report.repaired,
             report is not None and report.holds_version,
+            clock_offset_us=self._peering.timekeeper.offsets.get(member.id, 0),
         )
 
 

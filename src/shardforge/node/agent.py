@@ -72,6 +72,7 @@ class NodeAgent:
         """It changes only when the change is durable."""
         self.gate = services.host.gate
         self.gate.version = version.version
+        self.timekeeper = services.timekeeper
         self._live = live
         self._written: VersionState | None = version
         """None after a write that has failed, and may have happened."""

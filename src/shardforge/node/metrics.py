@@ -17,6 +17,7 @@ from shardforge.node.admin import Operations
 from shardforge.node.agent import NodeAgent
 from shardforge.raft.state import Role
 from shardforge.shard.host import Host
+from shardforge.shard.oracle.clocks import is_far
 from shardforge.shard.replica import Replica
 from shardforge.storage.space import Pressure
 from shardforge.telemetry import Labelled
@@ -186,8 +187,10 @@ class NodeMetrics:
 
     def _cluster(self) -> MetricValues:
         """The counts of `cluster status`: the controller has them of all shards, another node of its own."""
-        known = self._operations.known()
+        known, offset_us = self._operations.known(), self._peering.timekeeper.offset_us
         return {
+            "clock_offset_seconds": offset_us / 1e6,
+            "clock_wrong": int(is_far(offset_us)),
             "silent_nodes": known.silent,
             "read_only": int(self._peering.leading_node() is None),
             "under_replicated_shards": known.under_replicated,

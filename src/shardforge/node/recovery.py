@@ -30,6 +30,8 @@ from shardforge.shard.description import described
 from shardforge.shard.descriptor import KEY_SPACE_START, ShardDescriptor
 from shardforge.shard.files import metadata_of
 from shardforge.shard.log import ShardLog
+from shardforge.shard.oracle.timeline import Timeline
+from shardforge.shard.oracle.timeline_records import timeline_in
 from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.shard.repair.survivor import Extent, extent_of, go_on_alone
 from shardforge.storage import process_folders
@@ -70,6 +72,8 @@ class Survey:
     damaged: Sequence[str]
     given: Sequence[DataDirectory]
     """All directories that were looked at."""
+    timeline: Timeline
+    """The times of the commits."""
 
     @property
     def lost(self) -> list[int]:
@@ -110,6 +114,7 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
     damaged: list[str] = []
     shards: list[ShardDescriptor] = []
     rows: dict[ShardId, ShardRow] = {}
+    timeline = Timeline()
     for directory in directories:
         known, unreadable = joined_shards(directory)
         damaged += [error.message for error in unreadable.values()]
@@ -119,6 +124,7 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
                     extent, shard_now = extent_of(engine, log), described(engine, shard)
                     if shard.id == META_SHARD:
                         rows |= load_rows(engine)
+                        timeline = timeline.extended(timeline_in(engine).segments)
             except DamageError as error:
                 damaged.append(error.message)
                 continue
@@ -138,7 +144,7 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
     missing = [shard for shard in whole if shard.id not in found]
     if _has_gap([*(one.shard for one in survivors), *missing]):
         raise StorageError("some shards are missing, and the meta shard's files do not say which", "XX001", hint=HINT)
-    return Survey(directories[0], survivors, missing, damaged, directories)
+    return Survey(directories[0], survivors, missing, damaged, directories, timeline)
 
 
 def _has_gap(shards: Iterable[ShardDescriptor]) -> bool:
@@ -167,7 +173,7 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
     home = survey.directory
     node = NodeId(home.node.node_id)
     # The meta shard may lack the last window of timestamps, out of which other shards have commits.
-    newest = max(wall_us, *(one.extent.newest for one in survey.survivors))
+    newest = max(survey.timeline.timestamp_at(wall_us), *(one.extent.newest for one in survey.survivors))
     above = Window(WINDOW_ANCHOR, Timestamp(newest + WINDOW_US))
     for one in survey.survivors:
         if one.directory is not home:

@@ -104,6 +104,7 @@ class StaleReads:
         except DatabaseError as error:
             log.debug("no timestamp is closed now: %s", error)
         else:
+            self.closed.timeline = self._services.oracle.timeline
             self.closed.offer(closed, asked_us)
 
     async def _leave(self, why: str) -> None:

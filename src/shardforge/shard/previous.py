@@ -25,6 +25,6 @@ def release_of(reported: str) -> str:
 
 def completed_status(status: dict[str, Any]) -> dict[str, Any]:
     """A status document as this release makes it, also if a controller of the previous one has made it."""
-    new = {"holds_version": False, "excluded": False}
+    new = {"holds_version": False, "excluded": False, "clock_offset_us": 0, "clock_wrong": False}
     nodes = [{**new, **node, "version": release_of(node["version"])} for node in status["nodes"]]
     return {"cluster_version": OLDEST.label, "cut_links": [], **status, "nodes": nodes}

@@ -19,6 +19,7 @@ from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.oracle.messages import Draw, Join, Leave, Renew, Reserve
+from shardforge.shard.oracle.timekeeper import Timekeeper
 from shardforge.shard.waiting import Tasks
 
 
@@ -61,6 +62,7 @@ class ShardServices:
         calls = Calls(host.node, network, lambda: self.controller)
         calls.answer(ROLL_CALL, self._on_roll_call)
         calls.answer(LIVING, self._on_living)
+        self.timekeeper = Timekeeper(host, authority, calls, nodes, clock, self._tasks)
         self.leaders = leaders = Leaders(
             self.access, authority, self.oracle, calls, clock, blocking, retention_us, remote_filters
         )
@@ -88,7 +90,7 @@ class ShardServices:
         """Begin the work in the background."""
         self.access.seed(replica.descriptor for replica in self.host.live if replica.alone)
         garbage = self.leaders.garbage
-        for work in (self.authority.watch, self.leaders.watch, garbage.run, garbage.run_sweeps):
+        for work in (self.authority.watch, self.timekeeper.run, self.leaders.watch, garbage.run, garbage.run_sweeps):
             _ = self._tasks.spawn(work())
 
     async def stop(self) -> None:

@@ -32,6 +32,7 @@ from shardforge.shard.services import ShardServices
 from shardforge.sim.driver import Driver
 from shardforge.sim.network import SimNetwork
 from shardforge.sim.sessions import SimSessions
+from shardforge.sim.true_time import SKEW_US_MAX
 from shardforge.sim.upstreams import SimUpstreams
 from shardforge.sim.world import SimBlocking, SimClock, World
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
@@ -49,7 +50,6 @@ SHARDS = 2
 FACTOR = 3
 DOWN_AFTER_SECONDS = 3
 DRIFT_MAX = 0.01
-WALL_JUMP_US_MAX = 60_000_000
 FLUSH_ENTRIES = 15
 LOG_ENTRIES_MAX = 30
 """So few that a node which was away for a moment needs a snapshot."""
@@ -147,7 +147,7 @@ class SimNode:
         self._shards = {shard.id: shard for shard in shards if self.id in shard.voters}
         self._files = {shard: MemoryFiles(shelf=self._forked) for shard in self._shards}
         rate = 1 + world.random.uniform(-DRIFT_MAX, DRIFT_MAX)
-        offset_us = world.random.randrange(-WALL_JUMP_US_MAX, WALL_JUMP_US_MAX)
+        offset_us = world.random.randrange(-SKEW_US_MAX, SKEW_US_MAX)
         self.clock = SimClock(world, self.id, rate, offset_us)
         self._network: SimNetwork | None = None
         self._peering: NodeAgent | None = None

@@ -14,6 +14,7 @@ from shardforge.errors import QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.keys import BUCKETS, bucket_boundary
 from shardforge.shard.replica import Replica
+from shardforge.sim.clock_jumps import ClockJumps
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode
 from shardforge.sim.cuts import cut_link
 from shardforge.sim.world import Weather, World
@@ -30,7 +31,6 @@ AT_A_BUCKET = 0.7
 PAUSE_SECONDS = (0.2, 2.0)
 FAULT_SECONDS = (0.1, 2.5)
 EXILE_SECONDS = 3.0
-JUMP_US_MAX = 100_000_000
 DISK_BYTES = 1 << 30
 IN_THE_LOG = 0.5
 FOUND_BY_A_COMPACTION = 0.5
@@ -49,6 +49,7 @@ class Faults:
         self._world = world
         self._nodes = nodes
         self._kinds = [KINDS[kind] for kind in kinds]
+        self._clocks = ClockJumps(world, nodes)
         self.injected = 0
         self.moves = 0
         """Replicas and leaderships that were sent to other nodes."""
@@ -201,8 +202,8 @@ class Faults:
         return sorted(shard for shard, count in counts.items() if count >= FACTOR and shard not in flawed)
 
     async def clock(self, node: SimNode, seconds: float) -> None:
-        """A node's time of day jumps."""
-        node.clock.wall_offset_us += self._world.random.randrange(-JUMP_US_MAX, JUMP_US_MAX)
+        """The time of day is wrong for a while, at one node or at several."""
+        await self._clocks.jump(node, seconds)
 
     async def pause(self, node: SimNode, seconds: float) -> None:
         """A node stands still."""

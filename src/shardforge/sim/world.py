@@ -16,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from shardforge.ids import NodeId
+from shardforge.sim.true_time import TrueTime
 from shardforge.storage.files import sync_data
 
 if TYPE_CHECKING:
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-WALL_START_US = 1_700_000_000_000_000
 SLOWNESS = 100
 """How many times as long a slow disk takes."""
 
@@ -47,6 +47,7 @@ class World:
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
+        self.time = TrueTime()
         self.weather = Weather()
         self.networks: dict[NodeId, SimNetwork] = {}
         self.intercept: Callable[[Parcel], bool] = lambda _parcel: False
@@ -113,7 +114,7 @@ class World:
 
 
 class SimClock:
-    """`ports.Clock` of one node: it runs `rate` times as fast as the world, and its wall time may jump."""
+    """`ports.Clock` of one node: it runs `rate` times as fast as the world. Its wall time is true, but may jump."""
 
     def __init__(self, world: World, node: NodeId, rate: float, wall_offset_us: int) -> None:
         self._world = world
@@ -127,7 +128,7 @@ class SimClock:
 
     def wall_us(self) -> int:
         """This node's wall clock."""
-        return WALL_START_US + self.monotonic_ns() // 1000 + self.wall_offset_us
+        return self._world.time.now_us() + self.wall_offset_us
 
     def busy_ns(self) -> tuple[int, int]:
         """Work takes no virtual time."""

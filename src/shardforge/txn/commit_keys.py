@@ -86,7 +86,7 @@ class CommitKeyCollector:
 
     async def collect(self, retention_us: int) -> int:
         """Remove what is older than so many microseconds; how many records that were."""
-        horizon = Timestamp(max(0, self._coordinator.oracle.last - retention_us))
+        horizon = self._coordinator.oracle.ago(retention_us)
         total = 0
         for bucket in range(BUCKETS):
             start = commit_key_prefix(bucket)

@@ -6,7 +6,7 @@ It holds no rule of its own: `transaction` reads and locks, and `commit` decides
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
@@ -24,6 +24,7 @@ from shardforge.shard.leader.messages import Describe, Finish, Order, ReadKeys
 from shardforge.shard.leader.waits import LockWaits
 from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.client import Oracle
+from shardforge.shard.oracle.timeline import Timeline
 from shardforge.shard.reader import too_old
 from shardforge.shard.waiting import Tasks, ended
 from shardforge.storage.newest_cache import Entry
@@ -115,6 +116,12 @@ class Coordinator:
         """
         transaction = self.begin(Isolation.REPEATABLE_READ, read_only=True)
         transaction.as_of = timestamp
+        return transaction
+
+    def begin_at(self, moment: Callable[[Timeline, Timestamp], Timestamp]) -> Transaction:
+        """`begin_past` for a time. `moment` finds its timestamp, given the timeline up to one that was just drawn."""
+        transaction = self.begin_past(INFINITY)
+        transaction.moment = moment
         return transaction
 
     async def past(self, timestamp: Timestamp, now: Timestamp) -> Timestamp:

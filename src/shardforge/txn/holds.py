@@ -9,8 +9,8 @@ A hold of *versions* keeps all that readers from its timestamp on need, and the 
 meanwhile. A hold of *deletions* costs almost nothing: old versions go, and only the keys of deleted rows are remembered
 (`t` in `storage.mvcc`). So a backup can bring what has changed since the last one, however long ago that was.
 
-A hold that nobody renews ends at its time. It ends by a commit that removes its row, never by a clock alone: the next
-controller, which has another clock, must not take it for valid again.
+A hold that nobody renews ends when it has reached its age. It ends by a commit that removes its row, so that no later
+controller takes it for valid again.
 """
 
 from __future__ import annotations
@@ -66,17 +66,17 @@ class Holds:
 
     async def begin(self, name: str, seconds: float) -> Timestamp:
         """Keep all versions for so long; return the timestamp from which on they are kept."""
-        await self._change(name, lambda _, now: Hold(now, self._expiry(seconds), versions=True))
+        await self._change(name, lambda _, now: self._hold(now, now, seconds, versions=True))
         return await self._coordinator.oracle.next()  # whoever removes something later than this has seen the row
 
     async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
         """Let a hold last so long from now on, and keep less. Raises QueryError 55000 when that is gone already."""
 
-        def renewed(rows: Rows, _: Timestamp) -> Hold:
+        def renewed(rows: Rows, now: Timestamp) -> Hold:
             if not keeps(rows, timestamp, versions=versions):
                 hint = "It was not heard of for too long. Begin another one."
                 raise QueryError("what was kept for the backup is not kept any more", "55000", hint=hint)
-            return Hold(timestamp, self._expiry(seconds), versions)
+            return self._hold(timestamp, now, seconds, versions=versions)
 
         await self._change(name, renewed)
 
@@ -96,14 +96,14 @@ class Holds:
                 rows = {_name_of(key): decode_hold(value) for key, _, value in stored}
                 self._notice(rows)
                 for name, hold in rows.items():
-                    if hold.expires_us < self._clock.wall_us():
+                    if self._coordinator.oracle.has_expired(hold.renewed, hold.expires_us):
                         log.warning("the hold of old versions for backup %s has expired", name)
                         await self._change(name, partial(_unless_renewed, name, hold))
             except DatabaseError as error:
                 log.debug("expired holds stay for now: %s", error)
 
-    def _expiry(self, seconds: float) -> int:
-        return self._clock.wall_us() + int(seconds * 1e6)
+    def _hold(self, timestamp: Timestamp, now: Timestamp, seconds: float, *, versions: bool) -> Hold:
+        return Hold(timestamp, self._coordinator.oracle.expiry_us(now, seconds), versions, now)
 
     async def _change(self, name: str, decide: Callable[[Rows, Timestamp], Hold | None]) -> None:
         """Store the hold that `decide` makes of the present holds and time; None removes it."""

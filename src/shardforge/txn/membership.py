@@ -145,7 +145,8 @@ class Membership:
         """Renew the lease, and learn the horizon. Raises 57P03."""
         oracle, asked_ns = self._oracle, self._now_ns()
         oldest = min(self._snapshots.oldest(oracle.last), oracle.awaited_from)
-        if await oracle.ask(Renew(oracle.roster.version, self.start, oldest)) and self.alive and self._renews:
+        call = Renew(oracle.roster.version, self.start, oldest, oracle.timeline.newest)
+        if await oracle.ask(call) and self.alive and self._renews:
             self._until_ns = max(self._until_ns, asked_ns + LEASE_NS)
             self._changed.send()
 

@@ -22,6 +22,7 @@ from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.leader import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import Patience
+from shardforge.shard.oracle.timeline import Timeline
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.loaded import Source
@@ -74,6 +75,8 @@ class Transaction:
         self.lock_timeout_ms = 0
         self.as_of = Timestamp(0)
         """The earlier timestamp that is read at; 0: the present."""
+        self.moment: Callable[[Timeline, Timestamp], Timestamp] | None = None
+        """What finds `as_of`, until that is known; see `Coordinator.begin_at`."""
         self.snapshot = Timestamp(0)
         """The read timestamp; 0 until the next read draws one."""
         self.has_read = False
@@ -177,10 +180,20 @@ class Transaction:
                 self.snapshot = before[0]
             self.writes.leave()
 
+    async def past_timestamp(self) -> Timestamp:
+        """`as_of`, found now if only its time is known."""
+        moment, oracle = self.moment, self._coordinator.oracle
+        if moment is not None:
+            now = await oracle.next()
+            self.as_of, self.moment = moment(oracle.timeline, now), None
+        return self.as_of
+
     async def read_timestamp(self) -> Timestamp:
         """The snapshot, drawn now if there is none."""
         if not self.snapshot:
             coordinator = self._coordinator
+            if self.moment is not None:
+                await self.past_timestamp()
             drawn = coordinator.oracle.try_next()
             if drawn is None:
                 drawn = await coordinator.oracle.next()

@@ -353,16 +353,26 @@ class HoldHistoryRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class HoldHistoryResponse(_message.Message):
-    __slots__ = ("timestamp", "last", "last_full", "size_bytes")
+    __slots__ = ("timestamp", "last", "last_full", "size_bytes", "timeline")
     TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
     LAST_FULL_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TIMELINE_FIELD_NUMBER: _ClassVar[int]
     timestamp: int
     last: int
     last_full: int
     size_bytes: int
-    def __init__(self, timestamp: _Optional[int] = ..., last: _Optional[int] = ..., last_full: _Optional[int] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    timeline: _containers.RepeatedCompositeFieldContainer[TimelineSegment]
+    def __init__(self, timestamp: _Optional[int] = ..., last: _Optional[int] = ..., last_full: _Optional[int] = ..., size_bytes: _Optional[int] = ..., timeline: _Optional[_Iterable[_Union[TimelineSegment, _Mapping]]] = ...) -> None: ...
+
+class TimelineSegment(_message.Message):
+    __slots__ = ("timestamp", "time_us")
+    TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
+    TIME_US_FIELD_NUMBER: _ClassVar[int]
+    timestamp: int
+    time_us: int
+    def __init__(self, timestamp: _Optional[int] = ..., time_us: _Optional[int] = ...) -> None: ...
 
 class KeepHistoryRequest(_message.Message):
     __slots__ = ("name", "timestamp", "seconds", "versions")

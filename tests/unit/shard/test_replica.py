@@ -220,7 +220,7 @@ def test_a_timestamp_that_is_reserved_is_left_out_and_reached():
     assert oracle.reserve(5) is None, "one at a time"
     assert [oracle.try_next(0) for _ in range(3)] == [101, 102, 104]
     assert oracle.reserve(3) == 107
-    oracle.reach(107)
+    oracle.reach(107, 107)
     assert oracle.try_next(0) == 108
     assert oracle.reserve(2) == 110
     assert [oracle.try_next(0), oracle.try_next(0)] == [109, None]

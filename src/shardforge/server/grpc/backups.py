@@ -20,6 +20,7 @@ from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.server.grpc.execution import Caller
 from shardforge.server.grpc.requests import answer, check_superuser, read
+from shardforge.shard.oracle.timeline import Timeline
 from shardforge.txn.history import Wanted
 from shardforge.v1 import database_pb2 as pb
 
@@ -72,9 +73,7 @@ async def _restore(cluster: LocalCluster, data: bytes) -> bytes:
     if request.table and not request.database:
         raise QueryError("a table is restored into its database: name that, too", "22023")
     archive = await _archive(request.destination, request.key)
-    at, within_us = None, 0
-    if request.HasField("to"):
-        at, within_us = moment_of(request.to.ToDatetime(tzinfo=UTC))
+    at, within_us = await moment_of(archive, request.to.ToDatetime(tzinfo=UTC) if request.HasField("to") else None)
     wanted = Selection(request.database, request.table, request.new_name)
     found = await recovery.restore(cluster, archive, at, within_us, wanted)
     return answer(pb.RestoreBackupResponse(at=_moment(found.at), notices=found.notices))
@@ -92,15 +91,15 @@ def _told(backup: Backup) -> pb.Backup:
     return pb.Backup(
         id=backup.id,
         full=backup.full,
-        since=_moment(backup.since),
-        until=_moment(backup.until),
+        since=_moment(Timeline(backup.timeline).time_of(backup.since)),
+        until=_moment(backup.time_us),
         size_bytes=backup.size,
         seconds=backup.seconds,
     )
 
 
-def _moment(timestamp: Timestamp) -> TimestampMessage:
-    seconds, micros = divmod(timestamp, 1_000_000)
+def _moment(time_us: int) -> TimestampMessage:
+    seconds, micros = divmod(time_us, 1_000_000)
     return TimestampMessage(seconds=seconds, nanos=1000 * micros)
 
 
@@ -109,7 +108,11 @@ async def _hold(cluster: LocalCluster, data: bytes) -> bytes:
     held = await cluster.hold(_name(request.name))
     return answer(
         pb.HoldHistoryResponse(
-            timestamp=held.timestamp, last=held.last, last_full=held.full, size_bytes=held.size_bytes
+            timestamp=held.timestamp,
+            last=held.last,
+            last_full=held.full,
+            size_bytes=held.size_bytes,
+            timeline=[pb.TimelineSegment(timestamp=one.timestamp, time_us=one.time_us) for one in held.timeline],
         )
     )
 

@@ -128,7 +128,7 @@ class GarbageCollector:
     def horizon(self, *, retained: bool = True) -> Timestamp:
         """No reader, now or later, reads below it."""
         kept_us = self._retention_us if retained else min(self._retention_us, FOLLOWERS_US)
-        newest = Timestamp(max(0, self._oracle.last - kept_us))
+        newest = self._oracle.ago(kept_us)
         return min(newest, self.oldest_here(newest), self._oracle.horizon.oldest)
 
     def collect(self) -> int:

@@ -1,6 +1,6 @@
 """The controller gives all timestamps, and keeps the roster of living processes.
 
 `authority` is the controller's side, with the rules of `timestamps` and `horizon`. Every process asks it through
-`client`.
+`client`. `timekeeper` compares the nodes' clocks, and `timeline` says which timestamp belongs to which time.
 Invariant: a process that has got a timestamp knows a roster that is no older than that timestamp (rule R8).
 """

@@ -1,7 +1,8 @@
 """The controller's side of timestamps and membership, on the node that leads the meta shard.
 
 It answers only under the meta shard's lease. It gives no timestamp above the durable window, and prepares the next
-window well before. A process that has not renewed its membership for `DEAD_SECONDS` is taken off the roster.
+window well before. It gives none before `timekeeper` has set the time, and the segment of that time is durable.
+A process that has not renewed its membership for `DEAD_SECONDS` is taken off the roster.
 Invariant: a process has stopped serving, by its own clock, before it is taken off for its silence.
 """
 
@@ -22,8 +23,11 @@ from shardforge.shard.host import Host
 from shardforge.shard.leader.messages import MovedError
 from shardforge.shard.lease import Lease
 from shardforge.shard.ledger import Roster
+from shardforge.shard.oracle.cluster_time import JUMP_US, ClusterTime
 from shardforge.shard.oracle.horizon import Hold, Horizon, holds_in, horizon_of
 from shardforge.shard.oracle.messages import Draw, Join, Leave, News, Renew, Reserve
+from shardforge.shard.oracle.timeline import Segment, Timeline
+from shardforge.shard.oracle.timeline_records import forgetting, recording, timeline_in
 from shardforge.shard.oracle.timestamps import TimestampOracle
 from shardforge.shard.replica import Replica
 from shardforge.shard.waiting import Signal, settle
@@ -42,12 +46,14 @@ log = logging.getLogger("shardforge.cluster")
 class Term:
     """The controller's memory during one Raft term of the meta shard."""
 
-    def __init__(self, host: Host, meta: Replica, clock: Clock) -> None:
+    def __init__(self, host: Host, meta: Replica, clock: Clock, on_jump: Callable[[], None]) -> None:
         self.meta = meta
         self.number = meta.led_term
         self.lease = Lease(host, meta, clock)
         window = record_of(meta.engine, WINDOW_ANCHOR, WINDOW_RECORD)
         self.timestamps = TimestampOracle(Timestamp(0) if window is None else window.timestamp)
+        self.timeline = timeline_in(meta.engine)
+        self.time = ClusterTime(clock, on_jump)
         self.extending = False
         self.silences: dict[int, float] = {}
         """For how many seconds each process was listened to in vain."""
@@ -56,6 +62,11 @@ class Term:
         """The holds as of an entry."""
         self.enrolling = False
         """Whether a change of the roster is in the log."""
+
+    @property
+    def is_dated(self) -> bool:
+        """Whether the timeline reaches to the last timestamp."""
+        return self.time.base_us is not None and self.timestamps.unrecorded is None
 
 
 class Authority:
@@ -73,9 +84,11 @@ class Authority:
         self.requests = 0
         """Calls for timestamps, for monitoring."""
         self.on_roster: Callable[[Roster], None] = lambda roster: None
+        self.on_timeline: Callable[[Timeline], None] = lambda timeline: None
+        self.time_wanted = Signal()
+        """Sent when timestamps begin to wait for a comparison of clocks."""
         self._host = host
         self._clock = clock
-        self._wall_us = clock.wall_us
         self._extended = Signal()
         self._roster_settled = Signal()
 
@@ -90,8 +103,10 @@ class Authority:
     def begin(self, meta: Replica) -> None:
         """This node leads the meta shard. Raises DamageError."""
         if self.term is None:
-            self.term = Term(self._host, meta, self._clock)
+            self.term = Term(self._host, meta, self._clock, self.time_wanted.send)
             self.on_roster(meta.ledger.roster)
+            self.on_timeline(self.term.timeline)
+            self.time_wanted.send()
 
     def leased_term(self) -> int:
         """The meta shard's term while this node leads it under its lease; else 0."""
@@ -108,9 +123,46 @@ class Authority:
             await self._host.heard()
 
     @staticmethod
-    def _news(term: Term, numbers: Sequence[int], version: int = -1, horizon: Horizon | None = None) -> News:
+    def _news(
+        term: Term, numbers: Sequence[int], call: Draw | Renew | None = None, horizon: Horizon | None = None
+    ) -> News:
+        """The answer, with what the caller lacks of the roster and the timeline, as far as its call tells."""
         roster = term.meta.ledger.roster
-        return News(numbers, term.timestamps.last, None if roster.version == version else roster, horizon)
+        if call is None:
+            return News(numbers, term.timestamps.last, roster, horizon, None)
+        changed = None if roster.version == call.version else roster
+        segments = term.timeline.after(call.segment) if term.is_dated else None
+        return News(numbers, term.timestamps.last, changed, horizon, segments)
+
+    # ---- time ------------------------------------------------------------------------------------
+
+    def set_time(self, term: Term, base_us: int, *, borrowed: bool) -> None:
+        """Clocks have been compared; see `ClusterTime.set`."""
+        time, timestamps = term.time, term.timestamps
+        jumps = time.base_us is None or abs(base_us - time.base_us) > JUMP_US
+        reached = timestamps.position(time.steady_us())
+        time.set(base_us, borrowed=borrowed)
+        if jumps:
+            timestamps.begin_segment(time.steady_us(), reached)
+            self._prepare(term, time.steady_us())
+        self._extended.send()
+
+    def present(self) -> Timestamp:
+        """The timestamp of this moment, without giving it; 0 unless this node is the controller and knows the time."""
+        term = self.term
+        return term.timestamps.position(term.time.steady_us()) if term is not None and term.is_dated else Timestamp(0)
+
+    def _record(self, term: Term, segment: Segment, outcome: Outcome) -> None:
+        if outcome is not Outcome.APPLIED:
+            return
+        before, term.timeline = term.timeline, term.timeline.extended([segment])
+        for old in before.segments:
+            if old >= term.timeline.segments[0]:
+                break
+            term.meta.defer(forgetting(old), lambda _: None)  # the next controller finds one that has stayed
+        self.on_timeline(term.timeline)  # before this process draws another timestamp
+        term.timestamps.record(segment)
+        self._extended.send()
 
     # ---- timestamps ------------------------------------------------------------------------------
 
@@ -119,12 +171,22 @@ class Authority:
         term = self.term
         if term is None or not term.lease.held():
             return None
-        wall_us = self._wall_us()
-        if term.timestamps.is_low(wall_us) and not term.extending:
-            term.extending = True
-            bound = term.timestamps.proposed_window(wall_us)
-            term.meta.propose(Window(WINDOW_ANCHOR, bound), partial(self._extend, term, bound))
-        return term.timestamps.try_next(wall_us)
+        time_us = term.time.now_us()
+        if not time_us:
+            return None
+        if term.timestamps.is_low(time_us):
+            self._prepare(term, time_us)
+        return term.timestamps.try_next(time_us)
+
+    def _prepare(self, term: Term, time_us: int) -> None:
+        """Propose a window. A new segment comes behind it, so that no later controller begins one at the same place."""
+        if term.extending:
+            return
+        term.extending = True
+        bound, segment = term.timestamps.proposed_window(time_us), term.timestamps.unrecorded
+        term.meta.propose(Window(WINDOW_ANCHOR, bound), partial(self._extend, term, bound))
+        if segment is not None:
+            term.meta.propose(recording(segment), partial(self._record, term, segment))
 
     def _extend(self, term: Term, bound: Timestamp, outcome: Outcome) -> None:
         term.extending = False
@@ -141,14 +203,15 @@ class Authority:
         term = self.term
         if term is None or not term.lease.held():
             return None
-        term.timestamps.reach(call.after)
+        if call.after:
+            term.timestamps.reach(call.after, term.time.steady_us())
         numbers: list[int] = []
         for _ in range(call.count):
             drawn = self.try_next()
             if drawn is None:
                 return None
             numbers.append(drawn)
-        return self._news(term, numbers, call.version)
+        return self._news(term, numbers, call)
 
     async def _draw_later(self, call: Draw) -> News:
         while True:
@@ -219,7 +282,7 @@ class Authority:
         members = term.meta.ledger.roster.members
         overdue = term.silences.get(call.start, 0.0) >= DEAD_SECONDS
         if overdue or call.start not in members or members[call.start] in self.excluded:
-            return self._news(term, [], call.version)
+            return self._news(term, [], call)
         term.silences.pop(call.start, None)
         term.readers[call.start] = call.oldest
         readers = [term.readers.get(start, Timestamp(0)) for start in members]
@@ -229,7 +292,7 @@ class Authority:
         except DamageError:  # nothing is removed until the holds can be read again
             readers = [Timestamp(0)]
         horizon = horizon_of(readers, term.holds[1], lacks_space=self.lacks_space, full=self.full)
-        return self._news(term, [call.start], call.version, horizon)
+        return self._news(term, [call.start], call, horizon)
 
     async def watch(self) -> None:
         """Declare silent processes dead, until cancelled. A pause of this process counts as one look."""

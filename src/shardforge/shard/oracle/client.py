@@ -1,4 +1,4 @@
-"""A process's way to the controller's timestamps, and what it has last heard of the roster.
+"""A process's way to the controller's timestamps, and what it has last heard of the roster and the timeline.
 
 All who ask in one turn of the event loop share a message. Nobody joins one that was sent: its answer could miss a
 commit that has been acknowledged since. In the controller's own process a timestamp is a function call.
@@ -20,6 +20,7 @@ from shardforge.shard.ledger import Roster
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.horizon import Horizon
 from shardforge.shard.oracle.messages import Draw, Leave, News, Reserve
+from shardforge.shard.oracle.timeline import Timeline
 from shardforge.shard.waiting import Tasks, settle
 
 UNDER_WAY_MAX: Final = 4
@@ -35,6 +36,8 @@ class Oracle:
         self.members: dict[int, NodeId] = {}
         """Those of the roster."""
         self.horizon = Horizon()
+        self.timeline = Timeline()
+        """It dates every timestamp that this process has drawn."""
         self.listeners: list[Callable[[], None]] = []
         """Each is called when the roster has changed."""
         self._authority = authority
@@ -43,7 +46,10 @@ class Oracle:
         self._waiting: list[asyncio.Future[Timestamp]] = []
         self._under_way: list[Timestamp] = []
         """`last` at the beginning of each request."""
+        self._dated = Timestamp(0)
+        """The timeline is known to be whole up to this timestamp. `last` may have come from another process."""
         authority.on_roster = self._learn
+        authority.on_timeline = self._learn_timeline
 
     @property
     def full(self) -> str:
@@ -54,6 +60,31 @@ class Oracle:
     def awaited_from(self) -> Timestamp:
         """Every timestamp that this process has yet to be given is above this one."""
         return min(self._under_way, default=self.last)
+
+    @property
+    def present(self) -> Timestamp:
+        """The timestamp by which ages are counted. Only at the controller does it move on while nobody draws one."""
+        return self._authority.present() or self._dated
+
+    def age_us(self, timestamp: int) -> int:
+        """How old a timestamp is, at least."""
+        return self.timeline.age_us(timestamp, self.present)
+
+    def ago(self, age_us: int) -> Timestamp:
+        """The timestamp up to which all are so much older than the last one."""
+        return self.timeline.before(min(self.last, self.present), age_us)
+
+    def expiry_us(self, since: Timestamp, seconds: float) -> int:
+        """The time at which something ends that lasts so long from a timestamp on."""
+        return self.timeline.time_of(since) + int(seconds * 1e6)
+
+    def has_expired(self, since: Timestamp, expiry_us: int) -> bool:
+        """Whether its age has reached what `expiry_us` allowed. Earlier releases stored no `since`, which is 0 then."""
+        since = since or self.present
+        return self.timeline.time_of(since) + self.age_us(since) > expiry_us
+
+    def _learn_timeline(self, timeline: Timeline) -> None:
+        self.timeline = timeline
 
     def hear(self, timestamp: int) -> None:
         """Somebody has drawn this timestamp."""
@@ -78,6 +109,10 @@ class Oracle:
         if news is None:
             news = cast("News", await self._access.ask_at(META_START, call))
         self.hear(news.last)
+        if news.segments:
+            self.timeline = self.timeline.extended(news.segments)
+        if news.segments is not None and news.last > self._dated:
+            self._dated = news.last
         if news.roster is not None:
             self._learn(news.roster)
         if news.horizon is not None:
@@ -103,11 +138,14 @@ class Oracle:
         self._waiting.append(waiter)
         return await waiter
 
+    def _draw(self, count: int, after: int = 0) -> Draw:
+        return Draw(self.roster.version, count, Timestamp(after), self.timeline.newest)
+
     async def _fetch(self, since: Timestamp) -> None:
         while self._waiting:
             waiters, self._waiting = self._waiting, []
             try:
-                numbers = await self.ask(Draw(self.roster.version, len(waiters)))
+                numbers = await self.ask(self._draw(len(waiters)))
             except DatabaseError as error:
                 _fail(waiters, error)
             except asyncio.CancelledError:
@@ -129,7 +167,7 @@ class Oracle:
 
     async def refresh(self) -> Timestamp:
         """Learn the present roster, and return the last timestamp that was given. It costs the controller no entry."""
-        await self.ask(Draw(self.roster.version, 0))
+        await self.ask(self._draw(0))
         return self.last
 
     async def reserve(self, distance_us: int) -> Timestamp | None:
@@ -139,7 +177,7 @@ class Oracle:
 
     async def reach(self, reserved: Timestamp) -> Timestamp:
         """Draw a timestamp above one that was reserved; INFINITY stands for any."""
-        return Timestamp((await self.ask(Draw(self.roster.version, 1, reserved)))[0])
+        return Timestamp((await self.ask(self._draw(1, reserved)))[0])
 
     async def report_exit(self, start: int) -> None:
         """Have a process declared dead at once. Requires: it has exited."""

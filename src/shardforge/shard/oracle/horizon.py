@@ -20,9 +20,11 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
 
     timestamp: Timestamp
     expires_us: int
-    """The hold's end, by the wall clock."""
+    """The hold's end, as `Oracle.expiry_us` gives it."""
     versions: bool
     """All versions; else only which rows were deleted."""
+    renewed: Timestamp = Timestamp(0)
+    """The timestamp from which its time counts."""
 
 
 decode_hold: Final = msgspec.msgpack.Decoder(Hold).decode

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardforge.ids import NodeId, Timestamp
+from shardforge.ids import INFINITY, NodeId, Timestamp
 from shardforge.shard.leader.messages import Answer, Call
 from shardforge.shard.ledger import Roster
 from shardforge.shard.oracle.horizon import Horizon
+from shardforge.shard.oracle.timeline import Segment
 
 
 class Draw(Call, frozen=True, tag=30):
@@ -17,6 +18,8 @@ class Draw(Call, frozen=True, tag=30):
     """The version of the caller's roster."""
     count: int
     after: Timestamp = Timestamp(0)
+    segment: Timestamp = INFINITY
+    """The newest segment of the caller's timeline."""
 
 
 class Reserve(Call, frozen=True, tag=31):
@@ -38,6 +41,8 @@ class Renew(Call, frozen=True, tag=33):
     version: int
     start: int
     oldest: Timestamp
+    segment: Timestamp = INFINITY
+    """As in `Draw`."""
 
 
 class Leave(Call, frozen=True, tag=34):
@@ -53,3 +58,5 @@ class News(Answer, frozen=True, tag=130):
     roster: Roster | None
     """None where the caller has this one."""
     horizon: Horizon | None = None
+    segments: Sequence[Segment] | None = ()
+    """What the caller's timeline lacks up to `last`; None if the answer does not tell."""

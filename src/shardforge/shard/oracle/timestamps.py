@@ -7,14 +7,15 @@ restart, begins above the window that it finds, so no safety rests on a clock.
 A commit that takes a while may have its number beforehand: one that the others have yet to come to, or skip to when the
 commit is done (`reserve`, `reach`). Who reads meanwhile reads below it, and has nothing to wait for.
 
-Numbers follow the wall clock in microseconds where it allows: a version's age is then its timestamp, which is all that
-retention needs. The clock only ever pushes them up. No number is below the clock, or a stale read would see what was
-committed later. PURE (time is an argument); `authority` makes windows durable.
+Numbers follow the cluster's time along a segment of the `timeline`. Whenever they skip ahead, or the time jumps,
+another segment begins, and no number is given until that is durable.
+PURE (time is an argument); `authority` makes windows and segments durable.
 """
 
 from __future__ import annotations
 
 from shardforge.ids import Timestamp
+from shardforge.shard.oracle.timeline import ORIGIN, Segment, timestamp_in
 
 WINDOW_US = 10_000_000
 """How far above the last number a new window reaches."""
@@ -23,9 +24,12 @@ WINDOW_US = 10_000_000
 class TimestampOracle:
     """Allocation inside a durable window."""
 
-    __slots__ = ("_last", "_reserved", "_window")
+    __slots__ = ("_last", "_reserved", "_segment", "_window", "unrecorded")
 
     def __init__(self, window: Timestamp) -> None:
+        self.unrecorded: Segment | None = None
+        """The present segment, until it is durable."""
+        self._segment = ORIGIN
         self._last = window
         self._reserved = Timestamp(0)
         self._window = window
@@ -40,14 +44,29 @@ class TimestampOracle:
         """The durable bound: no number above it was ever given."""
         return self._window
 
-    def try_next(self, wall_us: int) -> Timestamp | None:
-        """The next number, or None when the window must grow first."""
-        drawn = self._last + 1
-        if wall_us > drawn:
-            drawn = wall_us
+    def position(self, time_us: int) -> Timestamp:
+        """The number that a time has come to, whether or not it was given."""
+        due = timestamp_in(self._segment, time_us)
+        return max(self._last, due)
+
+    def begin_segment(self, time_us: int, lowest: Timestamp) -> None:
+        """Let a segment begin now, at a number that is not below `lowest`. A new cluster begins at its time."""
+        self._last = Timestamp(max(self._last + 1, lowest) if self._last else time_us)
+        self._segment = self.unrecorded = Segment(self._last, time_us)
+
+    def record(self, segment: Segment) -> None:
+        """A segment is durable now."""
+        if segment == self.unrecorded:
+            self.unrecorded = None
+
+    def try_next(self, time_us: int) -> Timestamp | None:
+        """The next number, or None when a window or a segment must be made durable first."""
+        drawn: int = timestamp_in(self._segment, time_us)
+        if drawn <= self._last:
+            drawn = self._last + 1
         if drawn == self._reserved:
             drawn += 1
-        if drawn > self._window:
+        if drawn > self._window or self.unrecorded is not None:
             return None
         self._last = Timestamp(drawn)
         return self._last
@@ -60,17 +79,20 @@ class TimestampOracle:
         self._reserved = wanted
         return wanted
 
-    def reach(self, reserved: Timestamp) -> None:
+    def reach(self, reserved: Timestamp, time_us: int) -> None:
         """Numbers from here on are above that one. Of all that were reserved, only the last can still be ahead."""
-        self._last = max(self._last, min(reserved, self._reserved))
+        wanted = min(reserved, self._reserved)
+        if wanted > self.position(time_us):
+            self.begin_segment(time_us, wanted)
+        self._last = max(self._last, wanted)
 
-    def is_low(self, wall_us: int) -> bool:
+    def is_low(self, time_us: int) -> bool:
         """Whether a window should be prepared now, so that nobody has to wait for it."""
-        return max(self._last, wall_us) > self._window - WINDOW_US // 2
+        return self.unrecorded is not None or self.position(time_us) > self._window - WINDOW_US // 2
 
-    def proposed_window(self, wall_us: int) -> Timestamp:
+    def proposed_window(self, time_us: int) -> Timestamp:
         """The window to make durable next."""
-        return Timestamp(max(self._last, wall_us) + WINDOW_US)
+        return Timestamp(max(self._window, self.position(time_us) + WINDOW_US))
 
     def extend(self, window: Timestamp) -> None:
         """A higher window is durable now."""

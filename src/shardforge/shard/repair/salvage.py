@@ -45,6 +45,7 @@ from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.ledger import ledger_of
 from shardforge.shard.log import Entry, ShardLog
+from shardforge.shard.oracle.timeline_records import timeline_in
 from shardforge.shard.repair.catalog_copy import END, START
 from shardforge.shard.repair.catalog_salvage import MakeEngine, put_own_records, rebuild_catalog
 from shardforge.shard.repair.survivor import go_on_alone
@@ -62,7 +63,7 @@ from shardforge.storage.wal.remains import SalvagedLog, rewrite_log
 WRITES_KEPT: Final = 1000
 """This many writes of lost commits are remembered, for operators."""
 AHEAD_US: Final = 60_000_000
-"""The catalog's log also bounds the timestamps that were given: none was further ahead of the clock."""
+"""The catalog's log also bounds the timestamps that were given: none was further ahead of the timeline."""
 _NORMAL: Final = bytes((EntryKind.NORMAL,))
 
 
@@ -124,10 +125,17 @@ def open_salvaged(
         what = f"It lost {lost}" if lost else "Nothing is lost, as the data files have its commits"
         directory.repaired.append(f"shard {shard.id}: the log was damaged. {what}")
         if shard.id == META_SHARD:
-            window.append(Window(WINDOW_ANCHOR, Timestamp(wall_us + AHEAD_US)))
+            window.append(Window(WINDOW_ANCHOR, Timestamp(_timestamp_at(engine, wall_us) + AHEAD_US)))
     found(engine, log, (node,))
     go_on_alone(engine, log, node, window)
     return SalvagedReplica(engine, log, damage, commits, writes)
+
+
+def _timestamp_at(meta: Engine, wall_us: int) -> int:
+    try:
+        return max(wall_us, timeline_in(meta).timestamp_at(wall_us))
+    except DamageError:
+        return wall_us
 
 
 def _whole_log(folder: Path) -> RaftLog | None:

@@ -405,7 +405,7 @@ class Session(SessionState):
         if self.read_only:
             read_only.check_writes(self, prepared)
         if transaction.as_of:
-            as_of.check_tables(self.instance.catalog, prepared, transaction.as_of)
+            as_of.check_tables(self.instance.catalog, prepared, await transaction.past_timestamp())
         elif 0 < transaction.snapshot < self.instance.catalog.changed:
             prepared = older_snapshot.adapted(self, prepared, transaction.snapshot)
         return prepared

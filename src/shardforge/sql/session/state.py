@@ -234,9 +234,7 @@ class SessionState(Process):
         settings, coordinator = self.settings, self.coordinator
         self._modes = settings.modes
         if settings.as_of:
-            transaction = coordinator.begin_past(
-                as_of.begin_of_past(settings, self.statement_us, serves=not self.instance.reads_past)
-            )
+            transaction = coordinator.begin_at(as_of.moment_of(settings, serves=not self.instance.reads_past))
         else:
             transaction = coordinator.begin(settings.isolation_level, read_only=self.read_only)
         transaction.began_us = self.lock_owner.began_us = self.transaction_us

@@ -77,7 +77,7 @@ def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
     databases = {database.id: database.name for database in ctx.snapshot.databases()}
     limit = ctx.live.now.replication.slot_keep_sec * 1_000_000
     for slot in ctx.slots():
-        left = limit - max(ctx.statement_us + UNIX_EPOCH_TO_2000_US - slot.kept, 0)
+        left = limit - ctx.age_us(slot.kept)
         if slot.name in users or not slot.temporary:
             yield {
                 "slot_name": slot.name,

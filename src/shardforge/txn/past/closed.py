@@ -16,6 +16,7 @@ import msgspec
 from shardforge.ids import ShardId, Timestamp
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.leader.messages import Close
+from shardforge.shard.oracle.timeline import Timeline
 from shardforge.shard.services import ShardServices
 
 OFFERS_MAX = 64
@@ -53,6 +54,8 @@ class ClosedTimestamps:
         self._offers: list[Closed] = []
         self._heard: list[_Heard] = []
         self._usable = Timestamp(0)
+        self.timeline = Timeline()
+        """It dates the offers."""
         self.asked_us = 0
         """A moment of this node's monotonic clock: what was committed before it is in the newest usable state."""
 

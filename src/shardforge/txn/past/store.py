@@ -210,6 +210,11 @@ class PastStore:
         """The timestamp that is read at now; 0: none was closed yet."""
         return self._oracle.last
 
+    @property
+    def time_us(self) -> int:
+        """The time of that timestamp."""
+        return self._closed.timeline.time_of(self._oracle.last)
+
     def advance(self) -> None:
         """Read at the newest closed timestamp whose state is here. Never goes back."""
         if not self._closed.waiting or not self.readable():

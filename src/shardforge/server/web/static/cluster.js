@@ -48,7 +48,7 @@ function newCard(node) {
 
 function showNode(card, node, status) {
   const short = node.disk === "low" || node.disk === "full";
-  card.className = `node ${node.alive && !node.excluded ? node.state : "down"}${short ? " short" : ""}`;
+  card.className = `node ${node.alive && !node.excluded ? node.state : "down"}${short || node.clock_wrong ? " short" : ""}`;
   const role = node.state === "draining" ? "leaves" : node.serving ? "controller" : node.observer ? "observer" : "up";
   setText($(".state", card), node.excluded ? "excluded" : node.alive ? role : "does not answer");
   const facts = [
@@ -57,6 +57,7 @@ function showNode(card, node, status) {
     node.locality,
     node.machine !== node.id && `a process of node ${node.machine}`,
     node.alive && node.disk && `${bytes(node.disk_free_bytes)} free`,
+    node.alive && node.clock_wrong && `wrong clock, by ${(node.clock_offset_us / 1e6).toFixed(1)} s`,
   ];
   setText($(".facts", card), facts.filter(Boolean).join(" · "));
   showRows(

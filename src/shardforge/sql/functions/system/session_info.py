@@ -222,9 +222,9 @@ def pg_notification_queue_usage(context: EvalContext) -> float:
 
 @implements("pg_last_xact_replay_timestamp", context=True)
 def last_replayed(context: EvalContext) -> int | None:
-    """The timestamp of a follower's reads; NULL on other nodes."""
+    """The time of a follower's reads; NULL on other nodes."""
     follower = context.session.instance.follower
-    return None if follower is None or not follower.timestamp else follower.timestamp - UNIX_EPOCH_TO_2000_US
+    return None if follower is None or not follower.timestamp else follower.time_us - UNIX_EPOCH_TO_2000_US
 
 
 # ---------------------------------------------------------------- what is constant here

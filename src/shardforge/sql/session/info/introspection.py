@@ -118,6 +118,10 @@ class Introspection:
         """The replication slots of all databases."""
         return wait_here(all_slots(self.session.coordinator))
 
+    def age_us(self, timestamp: int) -> int:
+        """How old a timestamp is."""
+        return self.session.coordinator.oracle.age_us(timestamp)
+
     def sending(self) -> list[Sending]:
         """The slots that sessions have."""
         return [one for process in wait_here(SENDING.ask_all(self.session.instance, None)) for one in process]

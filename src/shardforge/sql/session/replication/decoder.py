@@ -318,13 +318,16 @@ class Decoder:
         self._describe(table)
         self._add(message)
 
+    def _committed_us(self) -> int:
+        return self._coordinator.oracle.timeline.time_of(self._timestamp) - UNIX_EPOCH_TO_2000_US
+
     def _describe(self, table: SentTable) -> None:
         """Begin the transaction and describe the table, unless the consumer has that."""
         timestamp = self._timestamp
         if not self.is_inside:
             self.is_inside, self._now_us = True, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
             number = timestamp & 0x7FFFFFFF | 0x80000000  # the lowest numbers are special in PostgreSQL
-            self._add(pgoutput.begin(timestamp - 1, timestamp - UNIX_EPOCH_TO_2000_US, number))
+            self._add(pgoutput.begin(timestamp - 1, self._committed_us(), number))
         if timestamp > self._start and self._described.get(table.oid) != table.description:
             self._described[table.oid] = table.description
             self._put(0, table.description)  # a replay describes tables at other places, so this takes no position
@@ -340,7 +343,7 @@ class Decoder:
         timestamp = self._timestamp
         if self.is_inside:
             self.is_inside, self._now_us = False, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
-            self._put(timestamp, pgoutput.commit(timestamp - 1, timestamp, timestamp - UNIX_EPOCH_TO_2000_US))
+            self._put(timestamp, pgoutput.commit(timestamp - 1, timestamp, self._committed_us()))
             self.positions.end(timestamp)
         self.position = timestamp
 

@@ -226,7 +226,7 @@ async def keep_slots(instance: Instance) -> None:
 
 
 def _age(instance: Instance, slot: Slot) -> float:
-    return (instance.clock.wall_us() - slot.kept) / 1e6
+    return instance.store.coordinator.oracle.age_us(slot.kept) / 1e6
 
 
 async def _judged(instance: Instance, slot: Slot | None) -> Slot | None:

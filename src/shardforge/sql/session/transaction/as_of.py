@@ -9,8 +9,11 @@ to the catalog of today.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from shardforge.errors import QueryError, unsupported
-from shardforge.ids import Timestamp
+from shardforge.ids import INFINITY, Timestamp
+from shardforge.shard.oracle.timeline import Timeline
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -23,19 +26,27 @@ from shardforge.sql.types.registry import input_function
 NAME = "shardforge.as_of_system_time"
 
 
-def begin_of_past(settings: Settings, statement_us: int, *, serves: bool) -> Timestamp:
-    """The oracle's timestamp that the setting means for a transaction that begins now; 22007 for no timestamp."""
+def moment_of(settings: Settings, *, serves: bool) -> Callable[[Timeline, Timestamp], Timestamp]:
+    """The setting as `Coordinator.begin_at` takes it. Raises 22007 for no timestamp.
+
+    An interval counts from the cluster's time, because this node's clock may be wrong.
+    """
     text = settings.as_of
     if not serves:
         raise unsupported(f"{NAME} on a node that does not serve")
     if text.startswith("-"):
-        now = statement_us - UNIX_EPOCH_TO_2000_US
-        moment = timestamp_pl_interval(now, parse_interval(text))
-    else:
-        moment = input_function(oids.TIMESTAMPTZ, settings)(text)
+        interval = parse_interval(text)
+        return lambda timeline, now: timeline.timestamp_at(
+            _since_1970(timestamp_pl_interval(timeline.time_of(now) - UNIX_EPOCH_TO_2000_US, interval), text)
+        )
+    time_us = _since_1970(input_function(oids.TIMESTAMPTZ, settings)(text), text)
+    return lambda timeline, _: timeline.timestamp_at(time_us)
+
+
+def _since_1970(moment: int, text: str) -> int:
     if moment + UNIX_EPOCH_TO_2000_US <= 0:
         raise QueryError(f'{NAME} = "{text}" is before the database', "22023")
-    return Timestamp(moment + UNIX_EPOCH_TO_2000_US)
+    return min(moment + UNIX_EPOCH_TO_2000_US, INFINITY - 1)
 
 
 def check_tables(catalog: CatalogStore, prepared: Prepared, timestamp: Timestamp) -> None:

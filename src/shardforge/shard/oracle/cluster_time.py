@@ -1,0 +1,57 @@
+"""The time by which a controller gives timestamps. It notices a jump of the clock before anybody gets that time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from shardforge.ports import Clock
+
+JUMP_US: Final = 50_000
+"""A clock that moves by more than this against the monotonic clock has jumped."""
+_ATTEMPTS: Final = 3
+
+
+def base_of(clock: Clock) -> int:
+    """A clock's time minus its monotonic time. Of a few attempts, the one counts that was interrupted least."""
+    attempts = []
+    for _ in range(_ATTEMPTS):
+        before_ns, wall_us, after_ns = clock.monotonic_ns(), clock.wall_us(), clock.monotonic_ns()
+        attempts.append((after_ns - before_ns, wall_us - after_ns // 1000))
+    return min(attempts)[1]
+
+
+class ClusterTime:
+    """The cluster's time during one controller's term. `timekeeper` sets it."""
+
+    def __init__(self, clock: Clock, on_jump: Callable[[], None]) -> None:
+        self.base_us: int | None = None
+        """The cluster's time minus the monotonic clock, as it was set last."""
+        self.usable = False
+        self._borrowed = False
+        self._monotonic_ns = clock.monotonic_ns
+        self._wall_us = clock.wall_us
+        self._on_jump = on_jump
+
+    def set(self, base_us: int, *, borrowed: bool) -> None:
+        """Let it be used. `borrowed`: it is the time of other nodes, because this node's clock is wrong."""
+        self.base_us, self._borrowed, self.usable = base_us, borrowed, True
+
+    def steady_us(self) -> int:
+        """The time as if no clock had jumped since it was set; 0 before that."""
+        base_us = self.base_us
+        return 0 if base_us is None else self._monotonic_ns() // 1000 + base_us
+
+    def now_us(self) -> int:
+        """The time; 0 until clocks have been compared."""
+        if not self.usable:
+            return 0
+        steady_us = self.steady_us()
+        if self._borrowed:
+            return steady_us
+        wall_us = self._wall_us()
+        if -JUMP_US <= wall_us - steady_us <= JUMP_US:
+            return wall_us
+        self.usable = False
+        self._on_jump()
+        return 0

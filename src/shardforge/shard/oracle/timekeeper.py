@@ -1,0 +1,246 @@
+"""Compares the nodes' clocks, and sets the cluster's time. `clocks` has the rules.
+
+The controller reads every node's clock: before its first timestamp, when its own clock has jumped, and once a second.
+The nodes with a replica of the meta shard are the *jurors*, whose clocks decide. A controller whose clock is wrong lets
+another voter lead. If none can, it goes by the jurors' time.
+Invariant: no timestamp follows a clock that has not been compared since it last jumped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from shardforge.ids import NodeId
+from shardforge.ports import Clock
+from shardforge.shard.calls import Calls, Method
+from shardforge.shard.host import Host
+from shardforge.shard.oracle.authority import Authority, Term
+from shardforge.shard.oracle.clocks import (
+    TOLERANCE_US,
+    Reading,
+    agree,
+    has_majority,
+    is_far,
+    offset_in_words,
+    offset_us,
+    reference,
+)
+from shardforge.shard.oracle.cluster_time import JUMP_US, base_of
+from shardforge.shard.oracle.timeline import SLOWNESS
+from shardforge.shard.oracle.timestamps import WINDOW_US
+from shardforge.shard.waiting import Tasks
+from shardforge.versions import ClusterVersion
+
+ROUND_SECONDS: Final = 1.0
+AGAIN_SECONDS: Final = 0.02
+ALONE_NS: Final = 1_500_000_000
+"""Raft finds its way around cut links, but questions do not. So after this long without a time, fewer answers do."""
+HAND_OVER_SECONDS: Final = 0.5
+"""All waits for the time are short, because nobody renews a lease before the controller's first timestamp."""
+HAND_OVERS_MAX: Final = 3
+"""After so many hand-overs in a row that have failed or come back, the controller stays."""
+STAY_NS: Final = 60 * 10**9
+"""Then it tries again after so long."""
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class ClockQuestion(msgspec.Struct, frozen=True, array_like=True):
+    """The controller's question for a node's clock."""
+
+    right_base_us: int | None
+    """What the node's `base_us` should have been in the last round; None if it has not answered then."""
+
+
+class ClockAnswer(msgspec.Struct, frozen=True, array_like=True):
+    """A node's clock. Its time is the sum of the two numbers."""
+
+    monotonic_us: int
+    base_us: int
+    steady: bool
+
+
+READ_CLOCK: Final = Method("clock", ClockQuestion, ClockAnswer, 1.0, since=ClusterVersion.V0_4)
+
+
+class _Heard(NamedTuple):
+    reading: Reading
+    base_us: int
+    """Against the node's own monotonic clock."""
+
+
+class Timekeeper:
+    """One node's part in the comparison of clocks."""
+
+    def __init__(
+        self,
+        host: Host,
+        authority: Authority,
+        calls: Calls,
+        nodes: Callable[[], Iterable[NodeId]],
+        clock: Clock,
+        tasks: Tasks,
+    ) -> None:
+        self.offsets: dict[NodeId, int] = {}
+        """At the controller: by how many microseconds each node's clock is ahead of the cluster's time."""
+        self._host = host
+        self._authority = authority
+        self._calls = calls
+        self._nodes = nodes
+        self._clock = clock
+        self._tasks = tasks
+        self._right_base_us: int | None = None
+        self._is_wrong = False
+        self._verdicts: dict[NodeId, int] = {}
+        """The right base of each node, until the node is told."""
+        self._waiting_since_ns: int | None = None
+        """Since when too few voters have answered, while timestamps wait."""
+        self._hand_overs = 0
+        self._handed_over_ns = 0
+        calls.answer(READ_CLOCK, self._on_question)
+
+    # ---- this node's clock -----------------------------------------------------------------------
+
+    @property
+    def offset_us(self) -> int:
+        """By how much this node's clock is ahead of the cluster's time; 0 until it has been told that time."""
+        return 0 if self._right_base_us is None else base_of(self._clock) - self._right_base_us
+
+    @property
+    def _is_steady(self) -> bool:
+        return self._right_base_us is not None and not is_far(self.offset_us)
+
+    async def _on_question(self, question: ClockQuestion) -> ClockAnswer:
+        if question.right_base_us is not None:
+            self._learn(question.right_base_us)
+        return ClockAnswer(self._clock.monotonic_ns() // 1000, base_of(self._clock), self._is_steady)
+
+    def _learn(self, right_base_us: int) -> None:
+        self._right_base_us = right_base_us
+        offset = self.offset_us
+        if is_far(offset) != self._is_wrong:
+            self._is_wrong = is_far(offset)
+            _tell("this node", offset)
+
+    # ---- at the controller -----------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Compare clocks whenever this node leads the meta shard, until cancelled."""
+        authority = self._authority
+        while True:
+            term = authority.term
+            if term is None:
+                self.offsets, self._verdicts, self._waiting_since_ns = {}, {}, None
+                if not await authority.time_wanted.wait(ROUND_SECONDS):
+                    self._hand_overs = 0
+            elif pause := await self._compare(term):
+                await authority.time_wanted.wait(pause)
+
+    async def _compare(self, term: Term) -> float:
+        """Make one round, and return the seconds until the next."""
+        here, members = self._host.node, term.meta.members
+        voters, others = [here], []
+        if self._host.gate.allows(READ_CLOCK.since):
+            voters = [NodeId(node) for node in members.voters]
+            others = sorted({*self._nodes(), *voters} - {here})
+        jurors = {here, *voters, *(node for node in others if node in members.learners)}
+        heard: dict[NodeId, _Heard] = {}
+        verdicts, self._verdicts = self._verdicts, {}
+        asking = {self._tasks.spawn(self._ask(node, verdicts.get(node), heard)) for node in others}
+        readings = self._readings(heard, jurors)
+        while asking and (term.time.usable or not _is_settled(readings.values(), len(jurors))):
+            _, asking = await asyncio.wait(asking, return_when=asyncio.FIRST_COMPLETED)
+            readings = self._readings(heard, jurors)
+        if term is not self._authority.term:
+            return 0.0
+        running_us = term.time.base_us
+        if 2 * sum(node in readings for node in voters) <= len(voters):
+            if term.time.usable:
+                return ROUND_SECONDS
+            if not self._has_waited_long():
+                return AGAIN_SECONDS
+            running_us = self._right_base_us
+        self._waiting_since_ns = None
+        right = reference(readings.values(), len(jurors), running_us, self._recorded_us(term))
+        is_right = agree(readings[here], right)
+        base_us = readings[here].low_us if is_right else _borrowed_base(right, term.time.base_us)
+        self._judge(heard, base_us, others)
+        heirs = [node for node in voters if node in readings and agree(readings[node], right)]
+        if not is_right and self._hand_over(term, [node for node in heirs if node not in self._authority.excluded]):
+            return HAND_OVER_SECONDS
+        self._authority.set_time(term, base_us, borrowed=not is_right)
+        return AGAIN_SECONDS if asking else ROUND_SECONDS
+
+    def _has_waited_long(self) -> bool:
+        now_ns = self._clock.monotonic_ns()
+        if self._waiting_since_ns is None:
+            self._waiting_since_ns = now_ns
+        return now_ns - self._waiting_since_ns > ALONE_NS
+
+    async def _ask(self, node: NodeId, right_base_us: int | None, heard: dict[NodeId, _Heard]) -> None:
+        asked_us = self._clock.monotonic_ns() // 1000
+        answer = await self._calls.to(node, READ_CLOCK, ClockQuestion(right_base_us))
+        answered_us = self._clock.monotonic_ns() // 1000
+        if answered_us - asked_us <= READ_CLOCK.seconds * 1e6:  # after a longer stall it would agree with any clock
+            time_us = answer.monotonic_us + answer.base_us
+            heard[node] = _Heard(Reading(time_us - answered_us, time_us - asked_us, answer.steady), answer.base_us)
+
+    def _readings(self, heard: Mapping[NodeId, _Heard], jurors: Collection[NodeId]) -> dict[NodeId, Reading]:
+        """The jurors' clocks, with this node's as it is now."""
+        base_us = base_of(self._clock)
+        readings = {node: one.reading for node, one in heard.items() if node in jurors}
+        return readings | {self._host.node: Reading(base_us, base_us, self._is_steady)}
+
+    def _recorded_us(self, term: Term) -> int:
+        """See `reference`. The window is ahead of the time at which it was recorded."""
+        recorded_us = term.timeline.time_of(term.timestamps.window) - SLOWNESS * WINDOW_US
+        return recorded_us - self._clock.monotonic_ns() // 1000
+
+    def _judge(self, heard: Mapping[NodeId, _Heard], base_us: int, others: Collection[NodeId]) -> None:
+        """Note how far each clock is from the cluster's time. A node that has not answered stays as it was."""
+        self._learn(base_us)
+        offsets = {node: offset for node, offset in self.offsets.items() if node in others}
+        for node, (reading, its_base_us) in heard.items():
+            offset, was_far = offset_us(reading, base_us), is_far(offsets.get(node, 0))
+            if not is_far(offset) and reading.high_us - reading.low_us > TOLERANCE_US:
+                continue  # so slow an answer does not show that a clock is right
+            if is_far(offset) != was_far:
+                _tell(f"node {node}", offset)
+            offsets[node], self._verdicts[node] = offset, its_base_us - offset
+        self.offsets = offsets | {self._host.node: self.offset_us}
+
+    def _hand_over(self, term: Term, heirs: Sequence[NodeId]) -> bool:
+        """Give no timestamps, and let another voter lead; False if that has no prospect."""
+        now_ns = self._clock.monotonic_ns()
+        if not heirs or (self._hand_overs >= HAND_OVERS_MAX and now_ns - self._handed_over_ns < STAY_NS):
+            return False
+        heir = heirs[self._hand_overs % len(heirs)]
+        self._hand_overs, self._handed_over_ns = self._hand_overs + 1, now_ns
+        log.warning("node %d is to be the controller, because the clock of this node is wrong", heir)
+        term.time.usable = False
+        term.meta.hand_over(heir)
+        return True
+
+
+def _is_settled(readings: Collection[Reading], jurors: int) -> bool:
+    """Whether further answers cannot change the outcome."""
+    return len(readings) == jurors or any(has_majority(one, readings, jurors) for one in readings)
+
+
+def _borrowed_base(right: Reading, running_us: int | None) -> int:
+    """The base of another node's clock. The cluster's time does not follow the jitter of readings."""
+    if running_us is not None and abs(offset_us(right, running_us)) <= JUMP_US:
+        return running_us
+    return (right.low_us + right.high_us) // 2
+
+
+def _tell(whose: str, offset: int) -> None:
+    if is_far(offset):
+        log.warning("the clock of %s is wrong: it is %s", whose, offset_in_words(offset))
+    else:
+        log.info("the clock of %s is right again", whose)

@@ -1,0 +1,67 @@
+"""Clocks that jump, and are put right again: one that the others outvote, or so many that the cluster follows them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from shardforge.sim.cluster import FACTOR, SimNode
+from shardforge.sim.true_time import MARGIN_US
+from shardforge.sim.world import World
+from shardforge.versions import NEWEST
+
+JUMPS_US = (120_000_000, 2 * 86_400_000_000)
+SMALL_JUMPS_US = (100_000, 400_000, 3_000_000)
+"""After the restart of all nodes, the records do not show that a clock is behind by so little."""
+ONE_CLOCK = 0.7
+TOGETHER = 0.6
+"""How often several clocks jump by the same amount."""
+LOOK_SECONDS = 0.1
+
+
+class ClockJumps:
+    """Lets clocks jump, one fault at a time."""
+
+    def __init__(self, world: World, nodes: Sequence[SimNode]) -> None:
+        self._world = world
+        self._nodes = nodes
+        self._busy = False
+        self._recovering: asyncio.Task[None] | None = None
+
+    async def jump(self, node: SimNode, seconds: float) -> None:
+        """Let a node's clock be wrong for a while, and at times those of others too."""
+        if self._busy or (self._recovering is not None and not self._recovering.done()):
+            return
+        choice = self._world.random
+        compared = len(self._nodes) >= FACTOR and all(one.version.version >= NEWEST for one in self._nodes)
+        outvoted = compared and choice.random() < ONE_CLOCK
+        nodes = [node] if outvoted else choice.sample(self._nodes, choice.randint(1, len(self._nodes)))
+        sizes = JUMPS_US if outvoted else JUMPS_US + SMALL_JUMPS_US
+        jumps = [choice.choice((-1, 1)) * choice.choice(sizes) for _ in nodes]
+        if choice.random() < TOGETHER:
+            jumps = [jumps[0]] * len(nodes)
+        self._busy = True
+        if not outvoted:
+            self._world.time.mislead()
+        for one, jump_us in zip(nodes, jumps, strict=True):
+            one.clock.wall_offset_us += jump_us
+        await asyncio.sleep(2 * seconds)
+        for one, jump_us in zip(nodes, jumps, strict=True):
+            one.clock.wall_offset_us -= jump_us
+        self._busy = False
+        if not outvoted:
+            self._recovering = asyncio.create_task(self._recover())
+
+    async def _recover(self) -> None:
+        """Wait until every node knows that its clock is right, and the controller goes by the true time."""
+        while not self._knows_the_time():  # noqa: ASYNC110 - several nodes, looked at from outside
+            await asyncio.sleep(LOOK_SECONDS)
+        self._world.time.recover()
+
+    def _knows_the_time(self) -> bool:
+        if not all(node.running for node in self._nodes):
+            return False
+        services = [node.services for node in self._nodes]
+        terms = [term for one in services if (term := one.authority.term) is not None]
+        offsets = [term.time.steady_us() - self._world.time.now_us() for term in terms if term.is_dated]
+        return bool(offsets) and max(map(abs, offsets + [one.timekeeper.offset_us for one in services])) < MARGIN_US / 4
