@@ -24,7 +24,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak plan-soak sim sim-soak cut-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak plan-soak sim sim-soak cut-soak clock-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} $(RUNS)/bin/shardforge start
@@ -167,6 +167,9 @@ cut-soak: $(READY)  ## simulated clusters that must make progress while single l
 	$(BIN)/shardforge sim --cuts --runs 100 --minutes 0.5 --workload bank --nodes 3
 	$(BIN)/shardforge sim --cuts --runs 200 --minutes 0.5 --workload append --nodes 5
 	$(BIN)/shardforge sim --cuts --runs 100 --minutes 0.5 --workload register --nodes 6 --observers 1
+
+clock-soak: $(READY) $(TESTED)/.ready  ## a thousand seeds with clocks that jump
+	CLOCK_SEEDS=1000 $(PYTEST) tests/sim/test_clocks.py -k clocks_jump_and
 
 fuzz: $(READY) $(TESTED)/.ready  ## more examples for the parsers of bytes
 	HYPOTHESIS_PROFILE=soak $(PYTEST) tests/property tests/e2e/clients/test_wire_fuzz.py

@@ -79,6 +79,7 @@ class Client:
         """How often it was told what, and "followed": by a follower."""
         self.unexpected: list[str] = []
         """Errors that no client should ever be told."""
+        self.time = world.time
         self._world = world
         self._nodes = nodes
         self._counted = deque([(0.0, 0)])

@@ -3,6 +3,7 @@
 Every transfer between accounts appends its number to a list, adds a row to a trail and deletes the row that is `TRAIL`
 older. So a restored database tells how far it is, whether its sums hold, and whether deletions are in it. One client
 makes backups, another restores them beside the living database; both are interrupted now and then, and go on.
+A restore to a time must have the transfers that were answered by that true time.
 """
 
 from __future__ import annotations
@@ -12,16 +13,19 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from itertools import count
 from typing import Any, TypeVar
 
-from shardforge.backup.archive import FORMAT, Archive, Header
+from shardforge.backup.archive import FORMAT, Archive, Header, timeline_of
 from shardforge.backup.blocks import Codec
 from shardforge.backup.cluster import Held, Landing, Page
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
+from shardforge.backup.state import moment_of
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.sim.clients import Client, rows_of
+from shardforge.sim.true_time import Step, TrueTime
+from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
 from shardforge.txn.history import Wanted
 
@@ -127,6 +131,9 @@ class BackedUp:
         self._archive = memory_archive()
         self._restoring: tuple[str, Timestamp] | None = None
         self._restored: dict[str, Timestamp] = {}
+        self._times: dict[str, tuple[TrueTime, int]] = {}
+        """The time that each restore was asked for, if it was one."""
+        self._steps: list[Step] = []
 
     async def prepare(self, session: Session) -> None:
         """Accounts, the list and the trail."""
@@ -149,7 +156,7 @@ class BackedUp:
             await self._hurried(client, self._restore(client))
         else:
             source, target = client.random.sample(range(1, ACCOUNTS + 1), 2)
-            await client.attempt(lambda session: self._transfer(session, source, target))
+            await client.attempt(lambda session: self._transfer(client.time, session, source, target))
 
     async def _hurried(self, client: Client, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.ensure_future(work)
@@ -160,7 +167,8 @@ class BackedUp:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.wrong.append(f"a backup or restore was told {error!r}")
 
-    async def _transfer(self, session: Session, source: int, target: int) -> None:
+    async def _transfer(self, time: TrueTime, session: Session, source: int, target: int) -> None:
+        began_us = time.now_us()
         await session.execute("BEGIN")
         [(text,)] = await rows_of(session, "SELECT numbers FROM steps WHERE id = 1 FOR UPDATE")
         number = text.count(",") + 1
@@ -171,6 +179,7 @@ class BackedUp:
         await session.execute("INSERT INTO trail VALUES ($1::int, $2::int)", (number, source))
         await session.execute("DELETE FROM trail WHERE n = $1::int", (number - TRAIL,))
         await session.execute("COMMIT")
+        self._steps.append(Step(number, began_us, time.now_us()))
 
     async def _back_up(self, client: Client, *, every_change: bool) -> None:
         keep = KEEP_SECONDS if every_change else 0.0
@@ -183,8 +192,12 @@ class BackedUp:
             if not backups:
                 return
             chosen = client.random.choice(backups)
-            moment = Timestamp(client.random.randint(chosen.since, chosen.until))
-            self._restoring = f"then{len(self._restored)}", moment
+            name, moment = f"then{len(self._restored)}", Timestamp(client.random.randint(chosen.since, chosen.until))
+            if not client.time.misled:
+                time_us = client.random.randint(timeline_of(backups).time_of(chosen.since), chosen.time_us)
+                self._times[name] = client.time, time_us
+                moment = (await moment_of(self._archive, as_time(time_us)))[0] or moment
+            self._restoring = name, moment
         name, moment = self._restoring
         await restore(AskedCluster(client), self._archive, moment, 0, Selection("shardforge", "", name))
         self._restored[name] = moment
@@ -215,6 +228,9 @@ class BackedUp:
             if not kept.startswith(text) or len(text) < length:
                 wrong.append(f"{name}, as of {moment}, has {text!r}, after {length} characters of {kept!r}")
             length = len(text)
+            if name in self._times:
+                time, time_us = self._times[name]
+                wrong += time.wrong_state(self._steps, time_us, text.count(","))
             sources = [int(source) for source in text.split(",") if source]
             expected = list(enumerate(sources, 1))[-TRAIL:]
             if total != ACCOUNTS * OPENING_BALANCE or trail != expected or len(found) != len(expected):

@@ -26,6 +26,7 @@ from shardforge.sim.workloads.followed import Followed
 from shardforge.sim.workloads.holders import Holders
 from shardforge.sim.workloads.ledger import Ledger
 from shardforge.sim.workloads.loads import Loads
+from shardforge.sim.workloads.moments import Moments
 from shardforge.sim.workloads.queue import Queue
 from shardforge.sim.workloads.replicated import SlotReader, Subscriber
 from shardforge.sim.workloads.seats import Seats
@@ -455,7 +456,8 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "deadlocks": Deadlocks,
     "slot": SlotReader,
     "subscriber": Subscriber,
+    "moments": Moments,
 }
 """The workloads by the names that --workload takes."""
-UNWIRED = ("fed-bank", "backup", "followed", "loads", "slot", "subscriber")
+UNWIRED = ("fed-bank", "backup", "followed", "loads", "moments", "slot", "subscriber")
 """The workloads whose clients do more than execute statements, and so need the session itself."""

@@ -1,0 +1,114 @@
+"""Reads of the past, checked against the true time, and everything else that the cluster keeps for a time.
+
+Each commit raises a counter and has a commit key. A replication slot keeps all versions. At the end neither a key nor
+the slot may have expired. Once the slot is dropped, old versions and keys must be collected when their time has come.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from itertools import count
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import Timestamp
+from shardforge.sim.clients import Client, rows_of
+from shardforge.sim.cluster import GC_RETENTION_SECONDS
+from shardforge.sim.true_time import MARGIN_US, Step
+from shardforge.sql.catalog.replication.slots import all_slots
+from shardforge.sql.session.session import Session
+from shardforge.txn.commit_keys import RETENTION_US, CommitKeyCollector
+from shardforge.txn.coordinator import Coordinator
+
+READS = 0.4
+BACK_US_MAX = 15_000_000
+COLLECTED_SECONDS = 30.0
+"""By then garbage is collected, also if a node has to be declared dead first."""
+LOOK_SECONDS = 0.25
+
+
+def as_time(time_us: int) -> datetime:
+    """A time in microseconds since 1970, as clients name it."""
+    return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=time_us)
+
+
+class Moments:
+    """Commits, and reads as of moments of the last seconds."""
+
+    def __init__(self) -> None:
+        self._wrong: list[str] = []
+        self._steps: list[Step] = []
+        self._keys = count()
+        self._judged_at: float | None = None
+
+    async def prepare(self, session: Session) -> None:
+        """The counter and the slot."""
+        await session.execute("CREATE TABLE IF NOT EXISTS ticks (id int PRIMARY KEY, n int NOT NULL)")
+        await session.execute("INSERT INTO ticks VALUES (1, 0) ON CONFLICT DO NOTHING")
+        if not await all_slots(session.coordinator):
+            await session.execute("SELECT pg_create_logical_replication_slot('kept', 'pgoutput')")
+
+    async def step(self, client: Client) -> None:
+        """A commit, or a read."""
+        time = client.time
+        began_us = time.now_us()
+        first_us = max(self._steps[0].answered_us + MARGIN_US, began_us - BACK_US_MAX) if self._steps else began_us
+        if first_us < began_us - MARGIN_US and client.random.random() < READS:
+            moment_us = client.random.randint(first_us, began_us - MARGIN_US)
+            await client.attempt(lambda session: self._look(client, session, moment_us))
+        else:
+            await client.attempt(lambda session: self._tick(client, session, began_us))
+
+    async def _tick(self, client: Client, session: Session, began_us: int) -> None:
+        number = await self._raise_counter(session)
+        self._steps.append(Step(number, began_us, client.time.now_us()))
+
+    async def _raise_counter(self, session: Session) -> int:
+        await session.execute("BEGIN")
+        await session.execute(f"SET LOCAL shardforge.commit_key = 'tick {next(self._keys)}'")
+        [(number,)] = await rows_of(session, "UPDATE ticks SET n = n + 1 WHERE id = 1 RETURNING n")
+        await session.execute("COMMIT")
+        return int(number)
+
+    async def _look(self, client: Client, session: Session, moment_us: int) -> None:
+        await session.execute(f"SET shardforge.as_of_system_time = '{as_time(moment_us).isoformat(' ')}'")
+        try:
+            [(number,)] = await rows_of(session, "SELECT coalesce(max(n), 0) FROM ticks")
+        except DatabaseError as error:
+            # By a wrong time, the moment may be in the future, or before the table was made.
+            if error.sqlstate not in ("22023", "0A000") or not client.time.misled:
+                raise
+        else:
+            self._wrong += client.time.wrong_state(self._steps, moment_us, number)
+
+    async def judge(self, session: Session) -> list[str]:
+        """Nothing has expired early, and nothing stays for long."""
+        coordinator, loop = session.coordinator, asyncio.get_running_loop()
+        keys = CommitKeyCollector(coordinator, session.instance.clock)
+        if removed := await keys.collect(RETENTION_US):
+            self._wrong.append(f"{removed} commit keys have expired early")
+        for slot in await all_slots(coordinator):
+            if slot.lost and "disk" not in slot.lost:
+                self._wrong.append(f"the slot has expired early: {slot.lost}")
+            await session.execute(f"SELECT pg_drop_replication_slot('{slot.name}')")
+        self._judged_at = self._judged_at or loop.time()
+        await self._raise_counter(session)
+        timestamp = await coordinator.oracle.next()
+        while await _is_kept(coordinator, timestamp):
+            if loop.time() > self._judged_at + COLLECTED_SECONDS:
+                return [*self._wrong, "garbage is not collected"]
+            await self._raise_counter(session)
+            await asyncio.sleep(LOOK_SECONDS)
+        if not await keys.collect(GC_RETENTION_SECONDS * 1_000_000 // 2):
+            self._wrong.append("old commit keys are not collected")
+        return self._wrong
+
+
+async def _is_kept(coordinator: Coordinator, timestamp: Timestamp) -> bool:
+    try:
+        await coordinator.past(timestamp, await coordinator.oracle.next())
+    except DatabaseError as error:
+        if error.sqlstate != "72000":
+            raise
+        return False
+    return True
