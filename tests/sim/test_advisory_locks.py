@@ -64,6 +64,18 @@ async def a_grant_of_a_former_controller_is_void(cluster: Cluster) -> None:
     assert await waiting == "ok"
 
 
+async def the_controller_joins_again_within_its_term(cluster: Cluster) -> None:
+    holder, node = await cluster.session(2), cluster[1]
+    await holder.run(LOCK)
+    term, start = node.store.controls, node.store.membership.start
+    await node.services.oracle.report_exit(start)
+    await until(lambda: node.serves and node.store.membership.start != start)
+    assert node.store.controls == term
+    other = await cluster.session(3)
+    assert await other.outcome("SELECT pg_try_advisory_lock(2)") == "ok"
+    assert await other.value(TRY) is False
+
+
 async def a_late_request_takes_no_lock_again(cluster: Cluster) -> None:
     one, other = await cluster.session(2), await cluster.session(3)
     await one.run(LOCK, UNLOCK)
@@ -135,6 +147,7 @@ async def a_lock_stays_until_its_commit_is_decided(cluster: Cluster) -> None:
         locks_waiters_and_temporary_tables_outlive_the_controller,
         a_new_controller_waits_for_every_report,
         a_grant_of_a_former_controller_is_void,
+        the_controller_joins_again_within_its_term,
         a_late_request_takes_no_lock_again,
         a_release_that_was_answered_is_seen_everywhere,
         a_wait_that_is_given_up_leaves_what_was_held_before,
@@ -156,7 +169,15 @@ MUTANTS = {
     "advisory locks before all have answered": (a_new_controller_waits_for_every_report, TOO_EARLY),
     "late grants accepted": (
         a_grant_of_a_former_controller_is_void,
-        (AdvisoryClient._receive, "message.term == self._term and ", ""),
+        (AdvisoryClient._receive, "(message.term, sender) == (self._term, self._controller) and ", ""),
+    ),
+    "one roll call a term": (
+        the_controller_joins_again_within_its_term,
+        (
+            AdvisoryClient._receive,
+            "(message.term, sender) > (self._term, self._controller)",
+            "message.term > self._term",
+        ),
     ),
     "late requests served": (a_late_request_takes_no_lock_again, (Links._on_batch, "number > link.received", "True")),
 }

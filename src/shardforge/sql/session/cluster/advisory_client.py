@@ -172,10 +172,10 @@ class AdvisoryClient:
 
     def _receive(self, sender: int, message: Message) -> None:
         if isinstance(message, RollCall):
-            if message.term > self._term:
+            if (message.term, sender) > (self._term, self._controller):  # a node may join again within its term
                 self._report(sender, message.term)
         elif isinstance(message, Taken):
-            if message.term == self._term and message.number in self._requests:
+            if (message.term, sender) == (self._term, self._controller) and message.number in self._requests:
                 request, answer = self._requests.pop(message.number)
                 if message.granted:  # noted at once, because a roll call may come before the session goes on
                     note(self._held, request.session, request.key, request.strength)
