@@ -95,7 +95,7 @@ class Bench:
     async def end(self, *, commit: bool = True) -> None:
         transaction, self.transaction, self.in_block = self.transaction, None, False
         if commit:
-            logged = await self.store.publisher.log(transaction, self.catalog)
+            logged = await self.store.publisher.log(transaction, self.catalog, self.lock_owner)
             await transaction.commit()
             self.store.publisher.committed(logged, transaction, awaited=False)
         else:

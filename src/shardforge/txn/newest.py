@@ -16,7 +16,7 @@ from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.rows import Isolation
 from shardforge.txn.scan import UNLIMITED, Scan, Span
-from shardforge.txn.transaction import Transaction
+from shardforge.txn.transaction import Definitions, Transaction
 
 
 class Newest(Transaction):
@@ -119,16 +119,22 @@ class Fetch:
 class Latest(Transaction):
     """The view of a statement that reads one key. It needs no snapshot, even if it waits."""
 
-    def __init__(self, coordinator: Coordinator, within: Transaction | None) -> None:
+    def __init__(self, coordinator: Coordinator, within: Transaction | None, definitions: Definitions) -> None:
         """`within`: its transaction, which `sees_newest`."""
         super().__init__(coordinator, TxnId(0), Isolation.READ_COMMITTED, read_only=True)
+        self.definitions = definitions
         if within is not None:
             self.writes = within.writes
 
     async def get(self, key: bytes) -> bytes | None:
         """The transaction's own write, or else the newest committed value."""
         seen, own = self.writes.seen(key)
-        return own if seen else (await self._coordinator.newest(key))[1]
+        if seen:
+            return own
+        newest = await self._coordinator.newest(key)
+        if self.definitions is not None and self.definitions.is_marked():
+            await self.definitions.catch_up()
+        return newest[1]
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The value of the one key, if it has one."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError, serialization_failure
 from shardforge.ids import NodeId, Timestamp, TxnId
@@ -60,6 +60,14 @@ _PATIENCE: Final = {
 }
 
 
+class Definitions(Protocol):
+    """The catalog of this process, which must not be older than what a statement reads (rule R9)."""
+
+    def is_marked(self) -> bool: ...
+
+    async def catch_up(self) -> None: ...
+
+
 class Transaction:
     """A transaction of one session. Not for use by several tasks at once."""
 
@@ -72,6 +80,8 @@ class Transaction:
         """Whether it writes although it is read-only: its session has seen to it that the tables are temporary."""
         self.passes_gap: Callable[[Gap], None] | None = None
         """The callback for missing rows, where the transaction reads past damaged files."""
+        self.definitions: Definitions | None = None
+        """None where no statement runs in it."""
         self.lock_timeout_ms = 0
         self.as_of = Timestamp(0)
         """The earlier timestamp that is read at; 0: the present."""
@@ -137,8 +147,12 @@ class Transaction:
         if not self.stays:
             self.writes.hidden = None
         if self.snapshot and self.isolation is Isolation.READ_COMMITTED and not self.stays:
-            self._coordinator.snapshots.unpin(self.snapshot)
-            self.snapshot = Timestamp(0)
+            self.drop_snapshot()
+
+    def drop_snapshot(self) -> None:
+        """The next read draws a new snapshot. Above READ COMMITTED, nothing may have been read at this one."""
+        self._coordinator.snapshots.unpin(self.snapshot)
+        self.snapshot = Timestamp(0)
 
     @contextmanager
     def as_of_now(self) -> Iterator[None]:
@@ -202,6 +216,8 @@ class Transaction:
                 drawn = await coordinator.past(self.as_of, drawn)
             coordinator.snapshots.pin(drawn)
             self.snapshot, self.has_read = drawn, True
+            if self.definitions is not None and self.definitions.is_marked():
+                await self.definitions.catch_up()
         return self.snapshot
 
     async def read_at(self, timestamp: Timestamp) -> None:
@@ -288,6 +304,8 @@ class Transaction:
             await self._lock_portion(keys[start : start + _FETCHED], strength, policy, result)
         if self.row_locks.returning is not None:
             await self.row_locks.settled()
+        if self.definitions is not None and self.definitions.is_marked():
+            await self.definitions.catch_up()
         return result
 
     async def _lock_portion(

@@ -214,6 +214,8 @@ class Table(msgspec.Struct, frozen=True):
     """The epoch that the last TRUNCATE has made."""
     written_epoch: int = 0
     """The last epoch whose transaction has also changed rows while the table was published."""
+    readable_from: dict[int, int] = {}
+    """The oldest snapshot that sees all of its storage and of each index, by their numbers (`sharing.readability`)."""
 
     @property
     def is_view(self) -> bool:

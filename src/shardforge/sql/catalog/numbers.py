@@ -132,6 +132,7 @@ class Numbers:
             inheritance=None if table.inheritance is None else self._inheritance(table.inheritance),
             rules=tuple(map(self._rule, table.rules)),
             of_type=self.of(table.of_type),
+            readable_from={},
         )
 
     def _rule(self, rule: Rule) -> Rule:

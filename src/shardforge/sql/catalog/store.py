@@ -29,12 +29,13 @@ from shardforge.sql.catalog.descriptors import (
     Schema,
     Table,
 )
+from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.loading import SYSTEM_SCHEMA_DESCRIPTORS, relations_changed, snapshots_of
 from shardforge.sql.catalog.lost import Described, readable
 from shardforge.sql.catalog.progress import Progress
 from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.roles import DATABASE_OWNER, memberships
-from shardforge.sql.catalog.sharing import journal
+from shardforge.sql.catalog.sharing import journal, readability
 from shardforge.sql.catalog.sharing.bootstrap import prepare
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.notes import Notes
@@ -57,7 +58,7 @@ from shardforge.sql.catalog.statistics import (
     decode_statistics,
 )
 from shardforge.sql.catalog.stored_rows import stored_rows
-from shardforge.sql.catalog.tablelocks import TableLocks
+from shardforge.sql.catalog.tablelocks import CATALOG, TableLocks
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
@@ -67,8 +68,6 @@ if TYPE_CHECKING:
 
 _OID_BATCH: Final = 64
 _TIMES_A_TURN: Final = 200
-_DRAWING_US: Final = 30_000_000
-"""A snapshot may be so much older than all that are in use, because its timestamp is still on its way."""
 
 
 class CatalogStore:
@@ -98,15 +97,14 @@ class CatalogStore:
         """A timestamp for each table from which it is as it is now."""
         self.changed = Timestamp(0)
         """A timestamp from which on the catalog is as it is now."""
-        self.readable_from: dict[int, Timestamp] = {}
-        """Indexes, and storages of rewritten tables, whose entries and rows a snapshot in use may be too old to see:
-        a timestamp from which on they are seen."""
+        self.unseen: dict[int, Timestamp] = {}
+        """The indexes and storages that uncommitted DDL has filled, each with a timestamp from which on it is seen."""
         self.lost: Mapping[int, Iterable[str]] = {}
         """Definitions that damaged files have taken, in words, by database; 0: the cluster's."""
-        self._filled: set[int] = set()
-        """The oids of `note_unseen` that no commit has told the other processes yet."""
         self.position = 0
         """The newest entry of the log that is installed."""
+        self.defined = 0
+        """The newest of them that may have changed more than statistics."""
         self.listeners: list[Callable[[Revision], None]] = []
         """These get each entry once it is installed, whichever process has committed it."""
         self.statistics: dict[TablePlace, TableStatistics] = {}
@@ -169,16 +167,22 @@ class CatalogStore:
         position = journal.position_in(counter[0][1] if counter else None)
         if position < self.position:
             return
-        before, self.position = self._current, position
+        before, self.position, self.defined = self._current, position, position
+        self.changed = Timestamp(max([self.changed, *times.values()]))
         self.statistics = decode_statistics(row for _, row in statistics)
-        self.adopt(descriptors)
+        self.adopt(
+            [
+                (kind, database, readability.loaded(found, times[found.id]) if isinstance(found, Table) else found)
+                for kind, database, found in descriptors
+            ]
+        )
         if not before:
             self.redefined = times
             return
         changes = relations_changed(before, self._current)
         for change in changes:
-            if isinstance(change.descriptor, Table):
-                self._note_redefined(before, change, Timestamp(times[change.id]), filled=True)
+            if isinstance(table := change.descriptor, Table):
+                self._note_redefined(_table_in(before, change), table, times[change.id])
         self._tell(Revision(position, changes, dict(self.statistics), False, ()))
 
     async def _definition_times(self, descriptors: list[Described]) -> dict[int, int]:
@@ -286,6 +290,10 @@ class CatalogStore:
 
     # ---- the log ---------------------------------------------------------------------------------
 
+    def is_marked(self) -> bool:
+        """Whether definitions may be committed that are not installed here. If so, `catch_up` installs them."""
+        return self.locks.is_used(CATALOG)
+
     async def catch_up(self) -> None:
         """Install all that any process has committed before this call."""
         await self.reach(journal.position_in((await self.coordinator.newest(journal.POSITION_KEY))[1]))
@@ -312,17 +320,15 @@ class CatalogStore:
         """Make the log's next entry everybody's in this process. `overlay` has its changes applied already."""
         if revision.position <= self.position:
             return
-        self.position, changes = revision.position, revision.changes
-        if changes:
-            self.changed = max(self.changed, timestamp)
-            self._forget_seen()
-            self.readable_from.update(dict.fromkeys(revision.unseen, timestamp))
-            for change in changes:
-                self._note_redefined(self._current, change, timestamp, filled=False)
+        self.position = revision.position
+        if revision.changes:
+            self.changed, self.defined = max(self.changed, timestamp), revision.position
+            dated = self._dated(revision, timestamp)
+            changes = (*revision.changes, *dated)
             for database_id, current in list(self._current.items()):
                 if any(change.database_id in (0, database_id) for change in changes):
                     if overlay is not None and overlay.base_version == current.version:
-                        self._current[database_id] = overlay.advanced(())
+                        self._current[database_id] = overlay.advanced(dated)
                     else:
                         self._current[database_id] = current.advanced(changes)
             self._install_databases(changes)
@@ -345,21 +351,20 @@ class CatalogStore:
                 self._current[database_id] = self._current[database_id].with_statistics(statistics, committed=True)
         self._index_names()
 
-    def _note_redefined(
-        self, before: dict[int, CatalogSnapshot], change: Change, timestamp: Timestamp, *, filled: bool
-    ) -> None:
-        """`filled`: a new table may have got its rows before its commit."""
-        table = change.descriptor
-        if not isinstance(table, Table):
-            return
-        self.changed = max(self.changed, timestamp)
-        known = before[change.database_id].table_by_id(change.id) if change.database_id in before else None
-        if known is None or known.stored() != table.stored():
-            self.redefined[change.id] = timestamp
-        if known is not None:
-            self.readable_from.update(dict.fromkeys(_new_numbers(known, table), timestamp))
-        elif filled:
-            self.readable_from[table.storage_id] = timestamp
+    def _dated(self, revision: Revision, timestamp: Timestamp) -> list[Change]:
+        """The changes that give the tables of an entry the time of its commit."""
+        found, unseen = [], set(revision.unseen)
+        for change in {change.id: change for change in revision.changes if change.kind == "relation"}.values():
+            if isinstance(table := change.descriptor, Table):
+                known = _table_in(self._current, change)
+                self._note_redefined(known, table, timestamp)
+                if (dated := readability.committed(known, table, timestamp, unseen)) is not table:
+                    found.append(change._replace(descriptor=dated))
+        return found
+
+    def _note_redefined(self, known: Table | None, table: Table, timestamp: int) -> None:
+        if known is None or known.stored() != table.stored() or _family(known) != _family(table):
+            self.redefined[table.id] = timestamp
 
     def note_unseen(self, oids: Iterable[int]) -> None:
         """This process has just committed entries of indexes, or rows of storages: older snapshots do not see them.
@@ -367,24 +372,16 @@ class CatalogStore:
         The other processes learn it with the commit that changes their tables.
         """
         self.changed = max(self.changed, self.coordinator.oracle.last)
-        for oid in oids:
-            self.readable_from[oid] = self.changed
-            self._filled.add(oid)
+        self.unseen.update(dict.fromkeys(oids, self.changed))
 
     def filled_for(self, changes: Iterable[Change]) -> list[int]:
         """Take the oids of `note_unseen` that belong to changed tables."""
         found: list[int] = []
         for change in changes:
             if isinstance(table := change.descriptor, Table):
-                for oid in [table.storage_id, *[index.id for index in table.indexes]]:
-                    if oid in self._filled:
-                        self._filled.remove(oid)
-                        found.append(oid)
+                parts = [storage_number(table), *[index.id for index in table.indexes]]
+                found += [oid for oid in parts if self.unseen.pop(oid, 0)]
         return found
-
-    def _forget_seen(self) -> None:
-        oldest = self.coordinator.snapshots.oldest(self.changed) - (_DRAWING_US if self.peers.others else 0)
-        self.readable_from = {oid: at for oid, at in self.readable_from.items() if at > oldest}
 
     def _index_names(self) -> None:
         self._by_name = {s.database.name: s for s in self._current.values()}
@@ -450,10 +447,11 @@ async def _take_oids(transaction: Transaction) -> int:
     return first
 
 
-def _new_numbers(before: Table, now: Table) -> set[int]:
-    """The ids of a table's new, completed or rebuilt indexes, and of its storage if that has changed."""
-    known = {(index.id, index.number, index.state) for index in before.indexes}
-    found: set[int] = {index.id for index in now.indexes if (index.id, index.number, index.state) not in known}
-    if now.storage_id != before.storage_id:
-        found.add(now.storage_id)
-    return found
+def _table_in(snapshots: dict[int, CatalogSnapshot], change: Change) -> Table | None:
+    """The table that a change is about."""
+    return snapshots[change.database_id].table_by_id(change.id) if change.database_id in snapshots else None
+
+
+def _family(table: Table) -> tuple[int, ...]:
+    """The partitions and children whose rows count as the table's."""
+    return (*table.partitions, *(() if table.inheritance is None else table.inheritance.children))

@@ -63,6 +63,8 @@ _ALL: Final = 1 << TableLockMode.ACCESS_EXCLUSIVE
 STRONG: Final = _CONFLICT_BITS[TableLockMode.SHARE_UPDATE_EXCLUSIVE]
 """The modes that every process has to grant."""
 _AGAINST_WRITERS: Final = _CONFLICT_BITS[TableLockMode.ROW_EXCLUSIVE]
+CATALOG: Final = 0
+"""No object has this oid. A commit of definitions locks it in SHARE mode, to mark the catalog (rule R9)."""
 ANSWER_MS: Final = 100
 """A shorter lock timeout leaves the other processes so long to grant a lock that is free in this one."""
 
@@ -193,6 +195,10 @@ class TableLocks:
         """The catalog puts the node's own here, so that one graph has the waits for tables and rows."""
         self.everywhere: Everywhere | None = None
         """None where only the past is read."""
+
+    def is_used(self, table: int) -> bool:
+        """Whether anybody holds or wants a lock on it."""
+        return table in self._tables
 
     def bars_writers(self, table: int) -> bool:
         """Whether somebody holds a lock that keeps writers out."""
@@ -478,7 +484,7 @@ class TableLocks:
 
     def held(self) -> Iterator[tuple[object, int, TableLockMode, bool]]:
         """(owner's name, table, mode, granted) of every lock and waiter but notes. Others may run between two."""
-        for table, state in list(self._tables.items()):
+        for table, state in [one for one in self._tables.items() if one[0] != CATALOG]:
             found = [(owner, mode, True) for owner, modes in state.holders.items() for mode in modes_of(modes)]
             found += [(waiter.owner, waiter.mode, False) for waiter in state.queue]
             yield from [(owner.name, table, mode, granted) for owner, mode, granted in found if not owner.noted]

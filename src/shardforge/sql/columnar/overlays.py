@@ -16,7 +16,8 @@ from shardforge.ids import Timestamp
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.columnar.layout import number_of
-from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.sql.execute.context import Run
+from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.point_reads import values_at
 
 if TYPE_CHECKING:
@@ -105,9 +106,12 @@ Viewer = Callable[[], Awaitable[View]]
 """Is asked as late as possible, because a snapshot that is older than the copy needs an overlay."""
 
 
-async def view_of(transaction: Transaction, tables: Sequence[Table]) -> View:
+async def view_of(run: Run, tables: Sequence[Table]) -> View:
     """The view of a statement that begins now, and reads these tables whole. Raises NotCopiedError."""
+    transaction = run.transaction
     transaction.begin_statement()
+    if await run.replanned():
+        raise NotCopiedError("a definition has changed")
     view = View(await transaction.read_timestamp(), {})
     for table in tables if transaction.reads is not None or transaction.writes.values else ():
         space = IndexSpace(table, table.indexes[0])

@@ -162,7 +162,7 @@ class ColumnarQueries:
         import duckdb
 
         error: Exception | None = None
-        viewer = partial(view_of, run.transaction, translation.tables)
+        viewer = partial(view_of, run, translation.tables)
         for wide in (False, True):
             translation, begun = translate(query, run, ordered=ordered, wide=True) if wide else translation, False
             try:

@@ -165,6 +165,24 @@ class Running:
         self._context.running.pop(self, None)
 
 
+class Planning(Protocol):
+    """The way to a newer plan, for a statement that takes a newer snapshot while it runs (rule R9)."""
+
+    @property
+    def executable(self) -> Any:
+        """The plan in force."""
+        ...
+
+    @property
+    def has_other_tables(self) -> bool:
+        """Whether it uses other tables than the one before."""
+        ...
+
+    async def renew(self, transaction: Transaction) -> bool:
+        """Draw the snapshot, unless there is one. Returns whether `executable` is another one now. Raises: 40001."""
+        ...
+
+
 class Run:
     """One execution of a plan.
 
@@ -187,6 +205,7 @@ class Run:
         "memory",
         "outer",
         "params",
+        "planning",
         "redefined",
         "resumes",
         "seen",
@@ -233,6 +252,12 @@ class Run:
         """Whether it has made them, and that work is being done."""
         self.redefined: CatalogSnapshot | None = None
         """The catalog, where deferred work is done in a transaction whose DDL may have changed its tables."""
+        self.planning: Planning | None = None
+        """None where no other session can change the statement's definitions."""
+
+    async def replanned(self) -> bool:
+        """Whether the statement has another plan for its next snapshot, which is drawn now."""
+        return self.planning is not None and await self.planning.renew(self.transaction)
 
     @property
     def account(self) -> Account:

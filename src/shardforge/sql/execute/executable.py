@@ -3,22 +3,33 @@
 `run` collects, `stream` hands out batches as they come; `short` and `one_row` are the ways of statements about few
 rows, which seldom have to wait. A statement that meets a row changed since its snapshot
 begins again with a new one (see `locking`), before it has handed out anything. Most have written nothing by then; the
-others take back what they have done (`precautions`).
+others take back what they have done (`precautions`). If DDL came before the new snapshot, a new plan goes on in this
+one's place (`Planning`).
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, closing
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.compiler import Compiler
-from shardforge.sql.execute.context import AS_FETCHED, NO_LIMIT, ExecContext, ManyRowsError, Row, Run, Running, portions
+from shardforge.sql.execute.context import (
+    AS_FETCHED,
+    NO_LIMIT,
+    ExecContext,
+    ManyRowsError,
+    Planning,
+    Row,
+    Run,
+    Running,
+    portions,
+)
 from shardforge.sql.execute.ctes import with_changes
 from shardforge.sql.execute.cursors import ALL_ROWS, chunks
 from shardforge.sql.execute.dml.encoded import EncodedInsert, Portion
@@ -37,8 +48,6 @@ from shardforge.sql.plan import Plan
 from shardforge.sql.plan.stored_rows import with_stored_rows
 from shardforge.storage.rows.packing import unpacked
 from shardforge.txn.bulk.loaded import Source
-
-T = TypeVar("T")
 
 _ATTEMPT: Final = "\0attempt"
 """The name of the savepoint before a statement that may begin again. No statement can write it."""
@@ -80,14 +89,15 @@ class Executable:
 
     # ---- running ---------------------------------------------------------------------------------
 
-    async def run(self, context: ExecContext, params: Sequence[Any], max_rows: int = 0) -> Rows:
+    async def run(
+        self, context: ExecContext, params: Sequence[Any], max_rows: int = 0, planning: Planning | None = None
+    ) -> Rows:
         """Run to the end (or to `max_rows` rows of a query)."""
         self.check(params)
-        root = self._root
-        if isinstance(root, Change):
-            return await self._change(root, context, params)
+        if isinstance(self._root, Change):
+            return await self._change(context, params, planning)
         rows: list[Row] = []
-        async with aclosing(self.stream(context, params, max_rows)) as batches:
+        async with aclosing(self.stream(context, params, max_rows, planning)) as batches:
             async for batch in batches:
                 rows += batch
                 if max_rows and len(rows) >= max_rows:
@@ -95,40 +105,48 @@ class Executable:
                     break
         return Rows(len(rows), unpacked(rows))
 
-    async def _change(self, root: Change, context: ExecContext, params: Sequence[Any]) -> Rows:
+    async def _change(self, context: ExecContext, params: Sequence[Any], planning: Planning | None) -> Rows:
         assert context.transaction is not None, "a change is in a transaction"
         await context.transaction.stream()
         with Running(context, self.plan.root):
-            count, rows = await self._whole(root.change, context, params)
-        return Rows(count, rows)
+            return await self._whole(context, params, 0, planning)
 
-    async def _whole(self, work: Callable[[Run], Awaitable[T]], context: ExecContext, params: Sequence[Any]) -> T:
-        """Run a statement that may have to begin again, to its end."""
+    async def _whole(
+        self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None, begun: Any = None
+    ) -> Rows:
+        """Run a statement that may have to begin again, to its end. `begun`: the BEGUN of its former plan."""
         if self._precautions.undoes:
             savepoints = context.session.savepoints
             savepoints.begin(_ATTEMPT)
             try:
-                run, result = await self._attempts(work, context, params)
+                run, result = await self._attempts(context, params, wanted, planning, begun)
             finally:
                 savepoints.release(_ATTEMPT)
         else:
-            run, result = await self._attempts(work, context, params)
-        if run.after or self._precautions.hides:
+            run, result = await self._attempts(context, params, wanted, planning, begun)
+        if run is not None and (run.after or self._precautions.hides):
             await run.finish()
         return result
 
+    async def _attempt(self, wanted: int, run: Run) -> Rows:
+        root = self._root
+        if isinstance(root, Change):
+            count, rows = await root.change(run)
+            return Rows(count, rows)
+        rows = await (self._first_rows(wanted, run) if wanted > 0 else root.all_rows(run))
+        return Rows(len(rows), rows)
+
     async def _attempts(
-        self, work: Callable[[Run], Awaitable[T]], context: ExecContext, params: Sequence[Any]
-    ) -> tuple[Run, T]:
-        """The first run that meets no changed row, and what it gave."""
-        precautions = self._precautions
-        begun: Any = None
+        self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None, begun: Any
+    ) -> tuple[Run | None, Rows]:
+        """The first run that meets no changed row, and what it gave. No run: a newer plan has finished the work."""
+        precautions, work = self._precautions, partial(self._attempt, wanted)
         choices = Choices() if precautions.skips else None
         advisory = None if context.session is None else context.session.advisory
         first = last = 0 if advisory is None else len(advisory.journal)
         try:
             while True:
-                run = self._run(context, params)
+                run = self._run(context, params, planning)
                 if precautions.hides:
                     run.transaction.writes.hide()
                 if precautions.changes_in_with:
@@ -149,17 +167,24 @@ class Executable:
                         choices.restart()
                     if advisory is not None and not begun:  # a trigger that does not fire again keeps its locks
                         last = len(advisory.journal)
-                    continue
-                if choices is not None:
-                    choices.release_unwanted(run.transaction)
-                    await run.transaction.row_locks.settled()
-                return run, result
+                else:
+                    if choices is not None:
+                        choices.release_unwanted(run.transaction)
+                        await run.transaction.row_locks.settled()
+                    return run, result
+                if planning is not None and await run.replanned():
+                    if choices is not None:
+                        choices.release_unwanted(run.transaction)
+                    newer: Executable = planning.executable
+                    newer.check(params)
+                    return None, await newer._whole(context, params, wanted, planning, begun)
         finally:
             if advisory is not None and last > first:  # only now, or a waiter would get the lock between two runs
                 advisory.take_back(first, last)
 
-    def _run(self, context: ExecContext, params: Sequence[Any], wanted: int = 0) -> Run:
+    def _run(self, context: ExecContext, params: Sequence[Any], planning: Planning | None, wanted: int = 0) -> Run:
         run = Run(context, params)
+        run.planning = planning
         run.stops = self.has_effects and (self._precautions.stops or wanted != 0)
         return run
 
@@ -170,14 +195,18 @@ class Executable:
         if self.plan.given is not None:
             self.plan.given.check(params)
 
-    def stream(self, context: ExecContext, params: Sequence[Any], wanted: int = 0) -> AsyncGenerator[list[Row], None]:
+    def stream(
+        self, context: ExecContext, params: Sequence[Any], wanted: int = 0, planning: Planning | None = None
+    ) -> AsyncGenerator[list[Row], None]:
         """The rows of a query (or of RETURNING), a batch at a time. `wanted`: no more will be taken; 0: all."""
         self.check(params)
-        return self._stream(context, params, wanted)
+        return self._stream(context, params, wanted, planning)
 
-    async def open(self, context: ExecContext, params: Sequence[Any], wanted: int) -> AsyncGenerator[list[Row], None]:
+    async def open(
+        self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning
+    ) -> AsyncGenerator[list[Row], None]:
         """As `stream`, where the rows may be wanted AS_FETCHED too: see `open_query`."""
-        batches = self.stream(context, params, wanted)
+        batches = self.stream(context, params, wanted, planning)
         return await open_query(context, self.plan.root, batches) if wanted == AS_FETCHED else batches
 
     async def _first_rows(self, count: int, run: Run) -> list[Row]:
@@ -189,27 +218,25 @@ class Executable:
         return rows
 
     async def _stream(
-        self, context: ExecContext, params: Sequence[Any], wanted: int
+        self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None
     ) -> AsyncGenerator[list[Row], None]:
-        root = self._root
-        if isinstance(root, Change):
-            changed = await self._change(root, context, params)
+        if isinstance(self._root, Change):
+            changed = await self._change(context, params, planning)
             for batch in chunks(changed.rows):
                 yield batch
             return
         resumes = wanted == AS_FETCHED and self._precautions.resumes
         if self._precautions.collects and not resumes:
-            work = partial(self._first_rows, wanted) if wanted > 0 else root.all_rows
             with Running(context, self.plan.root):
-                rows = await self._whole(work, context, params)
-            for batch in chunks(rows):
+                collected = await self._whole(context, params, wanted, planning)
+            for batch in chunks(collected.rows):
                 yield batch
             return
-        run = self._run(context, params, wanted)
+        run = self._run(context, params, planning, wanted)
         run.resumes = resumes
         goal = wanted if wanted > 0 else 1 if wanted == AS_FETCHED else ALL_ROWS
         query = None if context.large is None else self._query
-        source = self._batches(run, goal) if query is None else self._large(run, query, goal)
+        source = self._batches(run, goal) if query is None else self._large(run, query, goal, wanted)
         with Running(context, self.plan.root):
             async with aclosing(source) as batches:
                 async for batch in batches:
@@ -222,7 +249,7 @@ class Executable:
                 if goal < ALL_ROWS:
                     goal = max(goal - len(batch), 1)
 
-    async def _large(self, run: Run, query: LargeQuery, goal: int) -> AsyncGenerator[list[Row], None]:
+    async def _large(self, run: Run, query: LargeQuery, goal: int, wanted: int) -> AsyncGenerator[list[Row], None]:
         """A query that may turn out to be large: then it begins again with columns, unless they cannot answer it."""
         context, params, large = run.exec, run.params, run.exec.large
         assert large is not None, "asked by the caller"
@@ -254,7 +281,13 @@ class Executable:
             else:
                 return
         run.transaction.begin_statement()
-        async with aclosing(self._batches(Run(context, params), goal)) as batches:
+        await run.replanned()
+        current: Executable = self if run.planning is None else run.planning.executable
+        if current is self:
+            again = self._batches(Run(context, params), goal)
+        else:
+            again = current.stream(context, params, wanted, run.planning)
+        async with aclosing(again) as batches:
             async for batch in batches:
                 yield batch
 
@@ -359,11 +392,11 @@ class Executable:
 
     # ---- EXPLAIN ANALYZE -------------------------------------------------------------------------
 
-    async def analyze(self, context: ExecContext, params: Sequence[Any]) -> list[str]:
+    async def analyze(self, context: ExecContext, params: Sequence[Any], planning: Planning | None) -> list[str]:
         """Run it, and say how many rows each node gave and how long it took."""
         columns = self.explain_columns(context, params)
         if columns and self._query is not None and self._query.was_large(Run(context, params)):
-            async with aclosing(self.stream(context, params)) as batches:
+            async with aclosing(self.stream(context, params, 0, planning)) as batches:
                 count = sum([len(batch) async for batch in batches])
             return [f"{columns[0]}  (actual rows={count})"]
         counters = Counters(context.eval)
@@ -373,7 +406,7 @@ class Executable:
         measured._root, counters.scans = compiler.compile(self.plan.root), compiler.scans
         measured._precautions, measured.has_effects = self._precautions, self.has_effects
         measured.short, measured.one_row, measured._query = None, None, None
-        async with aclosing(measured.stream(context, params)) as batches:
+        async with aclosing(measured.stream(context, params, 0, planning)) as batches:
             async for _ in batches:
                 pass
         return self.plan.explain(counters.annotation) + columns

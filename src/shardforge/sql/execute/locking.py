@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardforge.errors import TransactionError
+from shardforge.errors import TransactionError, serialization_failure
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
@@ -155,6 +155,8 @@ class _Resuming(Cursor):
                 hidden = run.transaction.writes.hidden
                 run.transaction.begin_statement()
                 run.transaction.writes.hidden = hidden
+            if await run.replanned() and run.planning is not None and run.planning.has_other_tables:
+                raise serialization_failure(cause="change of a definition")
 
     async def _next_locked(self) -> list[Row] | None:
         while (batch := await self._cursor.next(1)) is not None:

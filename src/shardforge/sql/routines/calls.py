@@ -23,7 +23,7 @@ from shardforge.sql.bind.procedures import ProcedureCall, bind_procedure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.descriptors import Routine, Trigger
 from shardforge.sql.catalog.privileges import Need
-from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, outputs
+from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, RoutineIndex, outputs
 from shardforge.sql.catalog.trigger_functions import function_for
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import Function, compile_expression
@@ -101,6 +101,8 @@ class Routines:
         """The bodies that run, outermost first."""
         self._field_rules: tuple[Any, list[Function]] = None, []
         """The last answer of `field_rules`, behind what it was asked for."""
+        self.bound: RoutineIndex | None = None
+        """The routines as the running statement was bound to them. It calls these, whatever others commit meanwhile."""
         self.trigger_depth = 0
         """How many triggers run inside each other."""
         self._portals = 0
@@ -133,7 +135,9 @@ class Routines:
 
     def _meaning(self) -> tuple[Any, ...]:
         """The state that the meaning of a body depends on."""
-        return self._host.where(), self._host.settings.get("plpgsql.variable_conflict")
+        host, bound = self._host, self.bound
+        older = None if bound is host.catalog.routines else bound
+        return host.where(), host.settings.get("plpgsql.variable_conflict"), older
 
     def _body(self, routine: Routine, use: Use, kind: str = "function") -> Compiled:
         key = (use, self._meaning())
@@ -148,7 +152,9 @@ class Routines:
         return found
 
     def _routine(self, oid: int) -> Routine:
-        known = self._host.catalog.routines.get(oid)
+        known = None if self.bound is None else self.bound.get(oid)
+        if known is None:
+            known = self._host.catalog.routines.get(oid)
         found = PROVIDED.get(oid) if known is None else known.routine
         if found is None:
             raise QueryError(f"cache lookup failed for function {oid}", "XX000")
@@ -218,6 +224,7 @@ class Routines:
     async def run(self, frame: Frame) -> Any:
         """Run a body: its value, or its rows when it returns a set."""
         self._frames.append(frame)
+        bound, self.bound = self.bound, None
         try:
             if len(self._frames) > DEPTH_MAX:
                 raise too_deep()
@@ -230,6 +237,7 @@ class Routines:
             raise
         finally:
             self._frames.pop()
+            self.bound = bound
 
     async def _run_python(self, frame: Frame) -> Any:
         body, found = frame.body, await self.python.call(frame)

@@ -24,7 +24,7 @@ from shardforge.scheduler.yielding import preemptible, takes_long
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.execute import Executable
+from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.literal_rows import is_long_change, marked
@@ -47,9 +47,8 @@ from shardforge.sql.session.replication.slots import SessionSlots
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.session.transaction import as_of, commit, older_snapshot, on_commit, read_only, shared_snapshots
+from shardforge.sql.session.transaction import commit, on_commit, readiness, shared_snapshots
 from shardforge.sql.session.transaction.savepoint import Savepoints
-from shardforge.sql.session.transaction.table_locks import locked
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.newest import Fetch
 
@@ -166,7 +165,7 @@ class Session(SessionState):
                 return True
             if transaction is not None:
                 if self.overlay is not None:
-                    logged = await self.instance.catalog.publisher.log(transaction, self.overlay)
+                    logged = await self.instance.catalog.publisher.log(transaction, self.overlay, self.lock_owner)
                 cancelled = await commit.decide(self.instance, transaction)
         except BaseException as error:  # noqa: BLE001 - it is raised again
             failure = error
@@ -203,6 +202,7 @@ class Session(SessionState):
     async def _ended(self, *, committed: bool) -> None:
         self.status = "I"
         self.overlay = None
+        self.routines.bound = None
         self.numbered_us = 0
         self.savepoints.clear()
         if self.exported:
@@ -279,6 +279,7 @@ class Session(SessionState):
                 self.settings.inherit(defaults_of(self.instance.live))
                 self.adopt_transaction_defaults()
         self.query = text
+        self.routines.bound = None
         self.state = "active"
         if self.past is not None:
             self.past.look(self._transaction)
@@ -297,7 +298,7 @@ class Session(SessionState):
         if executable is None:
             return dispatch.run_now(self, prepared)
         short = executable.short
-        if short is None and executable.one_row is None:
+        if (short is None and executable.one_row is None) or self.instance.catalog.is_marked():
             return None
         if self.past is not None and not self.past.ready_now(prepared):
             return None
@@ -353,7 +354,10 @@ class Session(SessionState):
         if outcome is not None:
             return outcome
         executable = prepared.executable
+        if prepared.kind != "transactionstmt" and self.instance.catalog.is_marked():
+            await self.instance.catalog.catch_up()
         if executable is None:
+            self.routines.bound = None
             try:
                 return await dispatch.run(self, prepared, params)
             except QueryError as error:
@@ -363,21 +367,19 @@ class Session(SessionState):
         if prepared.constants is not None:
             params = prepared.constants
         context = self.context_for(prepared)
-        short = executable.short
-        if short is not None and short.reads_one_key and self.past is None and self._reads_newest():
-            try:
-                if self._lock_tables_now(prepared):  # DDL could commit while the shard's answer is on its way
-                    return Outcome("SELECT", prepared.columns, rows=await short.read_latest(None, context, params))
-            finally:
-                self._unlock()
-        past = self.past
+        past, short = self.past, executable.short
+        brief = executable.one_row is not None  # it may be on no preemptible stack: `is_brief`
         if past is not None:
             past.check(prepared)
+        elif brief or (short is not None and short.reads_one_key):
+            outcome = await self._run_by_key(prepared, executable, context, params)
+            if outcome is not None:
+                return outcome
         transaction = context.transaction = self.transaction()
         if past is None:
             transaction.begin_statement()
-        if prepared.locks:
-            prepared = await self.made_ready(prepared, transaction)
+        if prepared.locks or prepared.reads or prepared.needs or not self.is_fresh(prepared):
+            prepared = await readiness.made_ready(self, prepared, transaction)
             executable = prepared.executable
             if executable is None:  # a rule was made meanwhile
                 return await dispatch.run(self, prepared, params)
@@ -386,29 +388,42 @@ class Session(SessionState):
             executable = prepared.executable
             assert executable is not None, "checked to be a query"
             return Outcome("SELECT", prepared.columns, batches=past.stream(executable.stream(self.context(), params)))
+        planning = readiness.Replanner(self, prepared, executable)
         if prepared.kind == "select":
-            short = executable.short
-            if short is not None and short.reads_one_key and transaction.sees_newest:
-                return Outcome("SELECT", prepared.columns, rows=await short.read_latest(transaction, context, params))
-            return Outcome("SELECT", prepared.columns, batches=await executable.open(context, params, wanted))
-        if executable.one_row is not None:
-            changed_row = await executable.one_row.change(context, params)
-            if changed_row is not None:
-                return _changed(prepared, changed_row)
-        running = executable.run(context, params)  # one row's changes may be on no preemptible stack: `is_brief`
-        changed = await (running if executable.one_row is None else preemptible(running))
+            return Outcome("SELECT", prepared.columns, batches=await executable.open(context, params, wanted, planning))
+        running = executable.run(context, params, 0, planning)
+        changed = await (preemptible(running) if brief else running)
         return returned(prepared.tag, prepared.columns, changed.count, changed.rows)
 
-    async def made_ready(self, prepared: Prepared, transaction: Transaction) -> Prepared:
-        """The statement as the transaction can run it now: its tables locked, and seen as its snapshot sees them."""
-        prepared = await locked(self, prepared)
-        if self.read_only:
-            read_only.check_writes(self, prepared)
-        if transaction.as_of:
-            as_of.check_tables(self.instance.catalog, prepared, await transaction.past_timestamp())
-        elif 0 < transaction.snapshot < self.instance.catalog.changed:
-            prepared = older_snapshot.adapted(self, prepared, transaction.snapshot)
-        return prepared
+    async def _run_by_key(
+        self, prepared: Prepared, executable: Executable, context: ExecContext, params: Sequence[Any]
+    ) -> Outcome | None:
+        """Read or change the newest version of one row, without a snapshot. None: nothing was changed.
+
+        The row may have been committed together with DDL while it was waited for, so the plan is checked afterwards.
+        """
+        catalog, short, one_row = self.instance.catalog, executable.short, executable.one_row
+        transaction: Transaction | None = None
+        if short is None or not self._reads_newest():
+            transaction = context.transaction = self.transaction()
+            transaction.begin_statement()
+        try:
+            if not self._lock_tables_now(prepared):
+                return None
+            if short is not None and (transaction is None or transaction.sees_newest):
+                rows = await short.read_latest(transaction, catalog, context, params)
+                return Outcome("SELECT", prepared.columns, rows=rows) if self.is_fresh(prepared) else None
+            if one_row is None or self.read_only or not await one_row.lock(context, params):
+                return None
+            changed = one_row.try_change(context, params) if self.is_fresh(prepared) else None
+            return None if changed is None else _changed(prepared, changed)
+        except QueryError:
+            if short is None or self.is_fresh(prepared):
+                raise
+            return None  # the new row may have been too much for the old plan
+        finally:
+            if transaction is None:
+                self._unlock()
 
     async def fetch_all(self, outcome: Outcome) -> tuple[list[Row], str]:
         """All rows of an outcome, and its command tag."""

@@ -185,6 +185,7 @@ class SessionState(Process):
         names = self.names()
         if names.access is not None:
             names.access.check(prepared.needs)
+        self.routines.bound = names.catalog.routines if self.overlay is None else None
         return self.context(names)
 
     def catalog_functions(self, names: Names | None = None) -> CatalogFunctions:
@@ -237,6 +238,7 @@ class SessionState(Process):
             transaction = coordinator.begin_at(as_of.moment_of(settings, serves=not self.instance.reads_past))
         else:
             transaction = coordinator.begin(settings.isolation_level, read_only=self.read_only)
+        transaction.definitions = self.instance.catalog
         transaction.began_us = self.lock_owner.began_us = self.transaction_us
         if settings.skip_damaged:
             self._gaps.pass_over(transaction)

@@ -215,16 +215,14 @@ async def test_whatever_changes_rows_keeps_an_index_from_being_made_meanwhile(
 
 
 @given_by(play, *ITEMS)
-async def test_what_every_snapshot_sees_is_forgotten(reader: Session, ddl: Session) -> None:
-    catalog = reader.instance.catalog
-    await begin(reader, "repeatable read")
+async def test_a_descriptor_dates_only_the_storage_and_the_indexes_that_it_has(reader: Session, ddl: Session) -> None:
     await run(ddl, CREATE)
     await run(ddl, "truncate items")
-    await run(ddl, "create table third (id int)")
-    assert len(catalog.readable_from) == 2
-    await run(reader, "commit")
-    await run(ddl, "create table fourth (id int)")
-    assert not catalog.readable_from
+    await run(ddl, "reindex table items")
+    table = reader.catalog.table(None, "items", ["public"])
+    assert table.readable_from.keys() == {table.storage_id, *(index.number for index in table.indexes[1:])}
+    assert 0 < table.readable_from[table.storage_id] < table.readable_from[table.indexes[-1].number]
+    assert not reader.instance.catalog.unseen
 
 
 @pytest.mark.parametrize("level", ["read committed", *LEVELS])

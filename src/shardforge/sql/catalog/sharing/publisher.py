@@ -1,4 +1,8 @@
-"""Commits of definitions and statistics: each is logged, installed in this process, and announced to the others."""
+"""Commits of definitions and statistics: each is logged, installed in this process, and announced to the others.
+
+Before definitions are committed, the catalog is marked in every process (rule R9). The mark is a strong lock that
+conflicts with nothing. So it reaches newcomers too, and each process installs the commit before it drops the mark.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +18,7 @@ from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers, outcome_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.catalog.statistics import Renewals
+from shardforge.sql.catalog.tablelocks import CATALOG, LockOwner, TableLockMode
 from shardforge.txn.coordinator import Transaction
 
 if TYPE_CHECKING:
@@ -45,23 +50,45 @@ class Publisher:
         await outcome_of(self._peers.tasks.spawn(self._commit(transaction, changes, statistics or {})))
 
     async def _commit(self, transaction: Transaction, changes: Sequence[Change], statistics: Renewals) -> None:
-        logged = await undone_by(self._log(transaction, changes, statistics, analyzed=False), transaction.rollback)
+        owner = LockOwner()
+        owner.transaction = transaction.id
+        logged: Revision | None = None
         try:
+            if changes:
+                await undone_by(self._mark(owner), transaction.rollback)
+            logged = await undone_by(self._log(transaction, changes, statistics, analyzed=False), transaction.rollback)
             await transaction.commit()
+            announcement = self.committed(logged, transaction, awaited=bool(changes))
         finally:
             if transaction.undecided:
-                transaction.on_end = partial(self._decided, logged, transaction)
-        if (announcement := self.committed(logged, transaction, awaited=bool(changes))) is not None:
+                transaction.on_end = partial(self._decided, logged, transaction, owner)
+            else:
+                self._catalog.locks.release_all(owner)
+        if announcement is not None:
             await announcement
 
-    def _decided(self, revision: Revision | None, transaction: Transaction, committed: bool) -> None:
+    def _decided(self, revision: Revision | None, transaction: Transaction, owner: LockOwner, committed: bool) -> None:
         if committed:
             self.committed(revision, transaction, awaited=False)
+        self._catalog.locks.release_all(owner)
 
-    async def log(self, transaction: Transaction, overlay: CatalogSnapshot) -> Revision | None:
-        """Log a session's changes as the last work before its commit; None: it has made none."""
+    async def log(self, transaction: Transaction, overlay: CatalogSnapshot, owner: LockOwner) -> Revision | None:
+        """Log a session's changes as the last work before its commit; None: it has made none.
+
+        `owner` holds the mark from then on, unless only temporary objects have changed.
+        """
+        catalog, changes = self._catalog, overlay.changes
+        # Who drops a lasting object has a lock in every process.
+        private = not owner.shared and all(
+            change.descriptor is None or catalog.is_temporary_here(change.descriptor, overlay) for change in changes
+        )
+        if changes and not private:
+            await self._mark(owner)
         analyzed = {(overlay.database.id, oid): found for oid, found in overlay.statistics.uncommitted.items()}
-        return await self._log(transaction, overlay.changes, analyzed, analyzed=True)
+        return await self._log(transaction, changes, analyzed, analyzed=True)
+
+    async def _mark(self, owner: LockOwner) -> None:
+        await self._catalog.locks.acquire(owner, CATALOG, TableLockMode.SHARE)
 
     async def _log(
         self, transaction: Transaction, changes: Sequence[Change], statistics: Renewals, *, analyzed: bool

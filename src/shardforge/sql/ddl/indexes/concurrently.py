@@ -102,7 +102,6 @@ async def complete(ddl: Ddl, which: IndexId) -> None:
                 await _fill(ddl, table, index, progress)
     finally:
         ddl.store.progress.pop(ddl.ctx.session_id, None)
-    ddl.store.note_unseen([index.id])
     await _set_state(ddl, table, index, "public")
 
 

@@ -213,7 +213,6 @@ async def exchange(ddl: Ddl, one: IndexId, twin_id: IndexId, *, verbose: bool = 
     new = replace(old, number=twin.number, state="public", columns=twin.columns)
     state = "write_only" if old.state == "public" else old.state
     left = replace(twin, number=old.number, state=state, columns=old.columns, name=_twin_name(ddl, table, old, "ccold"))
-    ddl.store.note_unseen([old.id])
     with ddl.permitted():
         await ddl.put(replace(replace_index(replace_index(table, new), left), version=table.version + 1))
     _tell(ddl, old, verbose=verbose)

@@ -123,12 +123,22 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
         if key.target == partition.id:
             message = f'cannot attach table "{partition.name}" as a partition because it is referenced by foreign key'
             raise QueryError(f'{message} "{key.name}"', "0A000")
+    await _lock_related(ddl, table)
     await join(ddl, table, partition, bound, empty=False)
     now = ddl.catalog.table_by_id(table.id)
     assert now is not None, "the table is locked"
     message = f'partition constraint of relation "{partition.name}" is violated by some row'
     await check_rows(ddl, ddl.catalog.table_by_id(partition.id) or partition, message)
     return now
+
+
+async def _lock_related(ddl: Ddl, table: Table) -> None:
+    """Keep writers away from the other ends of the table's foreign keys: their checks would miss the new partition."""
+    above = [found for oid in lineage(ddl, table) if (found := ddl.catalog.table_by_id(oid)) is not None]
+    related = {oid for one in above for oid in (*one.referenced_by, *[key.target for key in one.foreign_keys])}
+    for oid in sorted(related):
+        if (other := ddl.catalog.table_by_id(oid)) is not None:
+            await ddl.lock(other, TableLockMode.SHARE_ROW_EXCLUSIVE)
 
 
 def _require_partitioned(table: Table) -> None:

@@ -18,6 +18,7 @@ from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.newest import Latest, Newest
+from shardforge.txn.transaction import Definitions
 
 INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 
@@ -78,13 +79,14 @@ class AtOnce:
         return None
 
     async def read_latest(
-        self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
+        self, transaction: Transaction | None, definitions: Definitions, context: ExecContext, params: Sequence[Any]
     ) -> list[Row]:
         """The rows as they are now, in a transaction or outside any. Requires: `reads_one_key`."""
         if context.newest is not None:
             context.newest.missing = None
         rows: list[Row] = []
-        await _collect(self._root.open(Run(context, params, Latest(context.coordinator, transaction))), rows)
+        view = Latest(context.coordinator, transaction, definitions)
+        await _collect(self._root.open(Run(context, params, view)), rows)
         return rows
 
 

@@ -3,7 +3,7 @@
     key encode -> lock -> decode -> assignments -> index entries -> RETURNING -> the transaction's writes
 
 A plan qualifies when one row is all that it can concern: no foreign key is to be checked, no trigger fires and no
-expression may have to wait. Where the row's lock is another's, it is waited for (`change`). What else may come, such as
+expression may have to wait. Where the row's lock is another's, it is waited for (`lock`). What else may come, such as
 a duplicate key or a step of a published table's journal, is left to the operator (`update`, `insert`).
 
 Invariant: whatever a change raises or however it declines, it has written nothing and may be tried again: the write is
@@ -48,14 +48,16 @@ class OneRow(ABC):
 
     @abstractmethod
     def change_now(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
-        """The RETURNING row of the changed row, if there is one; None when nothing was written: it takes `change`."""
+        """The RETURNING row of the changed row, if there is one; None when nothing was written: it takes `lock`."""
 
-    async def change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
-        """The same, once the row's lock is there; None when nothing was written and it takes the operator."""
+    async def lock(self, context: ExecContext, params: Sequence[Any]) -> bool:
+        """Wait for the row's lock. Returns whether `try_change` is worth it; if not, it takes the operator."""
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"
-        if transaction.writes.large or not await self._wait(transaction, Parameters(context, params)):
-            return None
+        return not transaction.writes.large and await self._wait(transaction, Parameters(context, params))
+
+    def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
+        """As `change_now`, amid which nobody else runs. None: it takes the operator."""
         try:
             return tried(self.change_now, context, params)
         except DeclinedError:

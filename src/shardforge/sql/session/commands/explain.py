@@ -17,6 +17,7 @@ from shardforge.sql.session.commands.prepared_sql import executed
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction.readiness import Replanner, made_ready
 from shardforge.sql.types.oids import TEXT
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
@@ -117,14 +118,15 @@ async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]
         transaction.begin_statement()
     else:
         past.check(inner)
-    inner = await session.runner.made_ready(inner, transaction)
+    inner = await made_ready(session, inner, transaction)
     if past is not None:
         inner = await past.begin_statement(transaction, inner, session.refreshed)
     executable = inner.executable
     if executable is None:  # a rule was made meanwhile
         raise serialization_failure(cause="change of a definition")
     begun_ns = session.instance.clock.monotonic_ns()
-    return [*await executable.analyze(context, params), _time_since(session, begun_ns)]
+    planning = Replanner(session, inner, executable) if past is None else None
+    return [*await executable.analyze(context, params, planning), _time_since(session, begun_ns)]
 
 
 def _time_since(session: SessionState, begun_ns: int) -> str:

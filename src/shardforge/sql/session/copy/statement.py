@@ -41,6 +41,7 @@ from shardforge.sql.session.plan_cache.statements import carried_query
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
+from shardforge.sql.session.transaction.readiness import made_ready
 from shardforge.sql.session.transaction.table_locks import prepare_locked
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import (
@@ -322,7 +323,7 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
     context = session.context_for(inner)
     context.transaction = session.transaction()
     context.transaction.begin_statement()
-    inner = await session.runner.made_ready(inner, context.transaction)
+    inner = await made_ready(session, inner, context.transaction)
     assert inner.executable is not None, "an INSERT is planned"
     columns = [by_name[name] for name in names]
     return Insertion(context, inner.executable, table, columns, form, prepared.text == session.query)

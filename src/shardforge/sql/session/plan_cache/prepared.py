@@ -56,6 +56,8 @@ class Prepared:
     """The cached statement whose plan it shares."""
     tally: Tally | None = None
     """Where its runs are counted, and those of the statements that share its plan."""
+    reads: bool = False
+    """Whether it reads at a snapshot; see `reads_rows`."""
 
     @property
     def node(self) -> dict[str, Any]:

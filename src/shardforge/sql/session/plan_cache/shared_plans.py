@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import takes_long, wait_here
 from shardforge.sql.parse import Statement, checked
 from shardforge.sql.session.instance import SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache import parameterize, values_plans
@@ -25,7 +26,11 @@ def prepare_shared(
     except QueryError as error:
         if session.past is not None and error.sqlstate in _UNDEFINED:
             session.past.check_names()
-        raise
+        if not session.instance.catalog.is_marked():
+            raise
+    takes_long()
+    wait_here(session.instance.catalog.catch_up())  # the client may have seen the definition at another node
+    return _shared(session, text, checked(statement), declared_types)
 
 
 def _shared(session: SessionState, text: str, statement: Statement, declared_types: Sequence[int]) -> Prepared:

@@ -11,7 +11,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import LaterFree, free_tree_later
-from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.bind import BindEnvironment, bind_statement, walk
 from shardforge.sql.bind.dml.view_columns import Ruled
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn
@@ -24,7 +24,7 @@ from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
 from shardforge.sql.session.commands import rules
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.tables_used import tables_used
+from shardforge.sql.session.plan_cache.tables_used import reads_rows, tables_used
 from shardforge.sql.session.settings.values import Settings
 
 PLANNABLE = {
@@ -152,6 +152,7 @@ def planned(
     if len(statement.text) > LONG_TEXT:
         free_tree_later([bound, plan_])
         later_free = LaterFree(executable)
+    needs, parts = environment.needs.listed(), list(walk.nodes(bound))
     return Prepared(
         statement,
         kind_of(statement.node),
@@ -161,11 +162,12 @@ def planned(
         catalog.version,
         environment.settings.binding,
         declared_types,
-        locks=tables_used(bound, catalog),
+        locks=tables_used(parts, catalog, needs),
         variables=environment.variables,
-        needs=environment.needs.listed(),
+        needs=needs,
         parameter_domains=environment.parameter_domains,
         later_free=later_free,
+        reads=reads_rows(bound, parts),
     )
 
 

@@ -1,16 +1,20 @@
 """Which tables a statement uses, and the lock that keeps DDL away from each while its transaction lasts.
 
-Besides the tables named: those that a foreign key leads to, for what is changed may be checked or cascaded there.
+Views are locked like tables. Besides the tables named: those that a foreign key leads to, for what is changed may be
+checked or cascaded there.
 Source: PostgreSQL 15, table 13.2 of the manual; src/backend/utils/adt/ri_triggers.c (locks of the checks).
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
-from shardforge.sql.bind import tree, walk
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind import tree
 from shardforge.sql.bind.inheritance import is_whole, members
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View
+from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 
@@ -23,16 +27,19 @@ class TableUse(NamedTuple):
     name: str
 
 
-def tables_used(bound: tree.BoundStatement, catalog: CatalogSnapshot) -> tuple[TableUse, ...]:
-    """Every table that running the statement may touch, each with its strongest mode, in order of oid."""
+def tables_used(parts: Sequence[object], catalog: CatalogSnapshot, needs: Sequence[Need]) -> tuple[TableUse, ...]:
+    """Every table that running the statement may touch, each with its strongest mode, in order of oid.
+
+    `parts` are all nodes of the bound statement.
+    """
     found: dict[int, TableUse] = {}
 
-    def use(table: Table, mode: TableLockMode) -> None:
+    def use(table: Table | View, mode: TableLockMode) -> None:
         known = found.get(table.id)
         if known is None or known.mode < mode:
             found[table.id] = TableUse(table.id, mode, table.name)
 
-    for part in walk.nodes(bound):
+    for part in each(parts):
         if isinstance(part, tree.Scan):
             use(part.table, TableLockMode.ACCESS_SHARE)
         elif isinstance(part, tree.LockRows):
@@ -41,7 +48,20 @@ def tables_used(bound: tree.BoundStatement, catalog: CatalogSnapshot) -> tuple[T
         elif isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
             for table in _related(part.table, catalog):
                 use(table, TableLockMode.ROW_EXCLUSIVE)
+    for need in needs:  # only the rights still name a view whose query has taken its place
+        if need.kind == "r" and isinstance(view := catalog.relation_by_id(need.oid), View):
+            use(view, TableLockMode.ACCESS_SHARE)
     return tuple(found[oid] for oid in sorted(found))
+
+
+def reads_rows(bound: tree.BoundStatement, parts: Sequence[object]) -> bool:
+    """Whether it scans a table, or is a query with a stable function of a user, which reads at its snapshot."""
+    is_query = isinstance(bound, tree.Query)
+    return any(
+        isinstance(part, tree.Scan)
+        or (is_query and isinstance(part, tree.Call) and part.volatile == "s" and part.proc >= FIRST_USER_OID)
+        for part in each(parts)
+    )
 
 
 def _related(table: Table, catalog: CatalogSnapshot) -> list[Table]:

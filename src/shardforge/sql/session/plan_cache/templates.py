@@ -81,6 +81,8 @@ class TemplatePlan:
             None,
             (),
             base,
+            None,
+            base.reads,
         )
 
 

@@ -1,6 +1,6 @@
 """This package holds the SQL side of a transaction: table locks, savepoints, older snapshots and the steps of COMMIT.
 
-`Session` calls it before a statement runs (`made_ready`) and when it commits. Rows, row locks and the commit protocol
+`Session` calls it before a statement runs (`readiness`) and when it commits. Rows, row locks and the commit protocol
 belong to `shardforge.txn`.
 
 Invariants: a statement runs with its tables locked against DDL, unless it is a short read outside a transaction or a

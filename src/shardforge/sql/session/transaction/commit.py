@@ -57,12 +57,8 @@ def publish(session: SessionState, transaction: Transaction, logged: Revision) -
     """
     catalog, overlay = session.instance.catalog, session.overlay
     assert overlay is not None, "its changes were logged"
-    # Who drops a lasting object has a lock in every process.
-    awaited = session.lock_owner.shared or not all(
-        change.descriptor is None or catalog.is_temporary_here(change.descriptor, overlay) for change in logged.changes
-    )
     session.overlay = None
-    announcement = catalog.publisher.committed(logged, transaction, overlay, awaited=awaited)
+    announcement = catalog.publisher.committed(logged, transaction, overlay, awaited=session.lock_owner.shared)
     catalog.locks.release_all(session.lock_owner)
     return announcement
 

@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import serialization_failure, unsupported
 from shardforge.ids import Timestamp
-from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.snapshot import Change
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.state import SessionState
@@ -22,10 +23,13 @@ from shardforge.sql.session.state import SessionState
 
 def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> Prepared:
     """The statement without indexes that are newer than the snapshot; 40001 when rows of a table are."""
-    catalog, readable_from = session.catalog, session.instance.catalog.readable_from
+    catalog, unseen = session.catalog, session.instance.catalog.unseen
 
-    def seen(index: Index) -> Index:
-        newer = readable_from.get(index.id, 0) > snapshot
+    def is_newer(table: Table, number: int, oid: int) -> bool:
+        return max(table.readable_from.get(number, 0), unseen.get(oid, 0)) > snapshot
+
+    def seen(table: Table, index: Index) -> Index:
+        newer = index.state == "public" and not index.primary and is_newer(table, index.number, index.id)
         return replace(index, state="newer") if newer else index
 
     changes = []
@@ -33,17 +37,18 @@ def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> P
         table = catalog.table_by_id(use.table)
         if table is None:
             continue
-        if readable_from.get(table.storage_id, 0) > snapshot:
+        if is_newer(table, storage_number(table), storage_number(table)):
             if any(change.id == table.id for change in catalog.changes):
                 raise unsupported("a table that the same REPEATABLE READ or SERIALIZABLE transaction has rewritten")
             raise serialization_failure(
                 f'Rows of table "{table.name}" were moved or removed after the transaction\'s snapshot.',
                 cause="DDL",
             )
-        indexes = tuple(map(seen, table.indexes))
+        indexes = tuple([seen(table, index) for index in table.indexes])
         if indexes != table.indexes:
             changed = replace(table, indexes=indexes)
             changes.append(Change("relation", catalog.database.id, table.id, changed))
     if not changes:
         return prepared
-    return session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, catalog.with_changes(changes))
+    without = catalog.with_changes(changes)
+    return session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, without, prepared.variables)
