@@ -1,6 +1,6 @@
 """The sessions of one node, below the protocols that clients speak.
 
-A protocol asks here on which instance a client's session runs (`serving`), begins the session (`begin`), and names the
+A protocol asks here on which instance a client's session runs (`serving`), begins the session (`log_in`), and names the
 client that it belongs to (`clients`), so that others can cancel its statement or end it. When the node ceases to serve,
 `end_term` ends every session that ran on it.
 """
@@ -23,6 +23,8 @@ from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import login_key
 from shardforge.sql.catalog.privileges import access_of, rights_of
 from shardforge.sql.catalog.roles import session_defaults
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Process
 from shardforge.sql.session.session import Session
@@ -180,6 +182,15 @@ class Sessions:
 
     # ---- beginning -------------------------------------------------------------------------------
 
+    async def log_in(
+        self, instance: Instance, role: Role | None, attempt: Attempt, given: Mapping[str, str], secret: bytes = b""
+    ) -> Session:
+        """As `begin`, once no DROP or RENAME of the database is under way, and with the limits of the whole cluster."""
+        await _until_open(instance.catalog, attempt.database)
+        session = self.begin(instance, role, attempt, given, secret)
+        await self._admit(session, role)
+        return session
+
     def begin(
         self,
         instance: Instance,
@@ -233,7 +244,7 @@ class Sessions:
             _become(session, as_role)
         return session
 
-    async def admit(self, session: Session, role: Role | None) -> None:
+    async def _admit(self, session: Session, role: Role | None) -> None:
         """Remove a session that has just begun, and raise 53300, if its role has too many in the whole cluster.
 
         It counts itself, so two that come to different nodes at once cannot both take the last place.
@@ -317,6 +328,20 @@ class Sessions:
         else:
             client.interrupt(_cancelled())
         return True
+
+
+async def _until_open(catalog: CatalogStore, name: str) -> None:
+    """Return at a moment in which nobody drops or renames the database. Who begins that later counts the session."""
+    if catalog.is_marked():
+        await catalog.catch_up()
+    owner, locked = LockOwner(), 0
+    try:
+        while (database := catalog.database_named(name)) is not None and database.id != locked:
+            catalog.locks.release_all(owner)
+            locked = database.id
+            await catalog.locks.acquire(owner, locked, TableLockMode.ACCESS_SHARE)
+    finally:
+        catalog.locks.release_all(owner)
 
 
 def _become(session: Session, role: str) -> None:

@@ -196,9 +196,7 @@ async def _in_session(
         user = caller.credentials.user
         if instance not in sessions.instances:
             raise TransactionError("another node leads the cluster now", "57P01")
-        session = sessions.begin(instance, caller.role, Attempt(caller.origin, user, database or user), dict(settings))
-        await sessions.admit(session, caller.role)
-        return session
+        return await sessions.log_in(instance, caller.role, Attempt(caller.origin, user, database or user), settings)
 
     return await asyncio.create_task(_worked(sessions, begin, work))
 

@@ -70,8 +70,7 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     replication = _replicates(parameters.get("replication", "off"), role)
     long_secret = code >= frontend.PROTOCOL_3_2
     secret = secrets.token_bytes(LONG_SECRET_BYTES if long_secret else SECRET_BYTES)
-    session = sessions.begin(instance, role, attempt, given, secret)
-    await sessions.admit(session, role)
+    session = await sessions.log_in(instance, role, attempt, given, secret)
     connection.start_queries()
     sessions.telemetry.connections_total += 1
     if sessions.config.monitoring.log_connections:

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import DEFAULT_CTYPE, POSTGRES_DATABASE, Database
-from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.database_copies import copy_database
 from shardforge.sql.ddl.names import checked_name, database_named
 from shardforge.sql.ddl.replication.following import check_no_slots
@@ -50,13 +51,15 @@ def _flag(option: str, arg: Node | None) -> bool:
     return _FLAGS[text]
 
 
-def _template(ddl: Ddl, name: str) -> Database:
-    """The database that is copied. Raises: 3D000, 42501."""
+async def _template(ddl: Ddl, name: str) -> Database:
+    """The database that is copied, which nobody drops or renames meanwhile. Raises: 3D000, 42501, OutdatedError."""
     found = ddl.catalog.database_named(name)
     if found is None:
         raise QueryError(f'template database "{name}" does not exist', "3D000")
     if not found.template and ddl.ctx.access is not None and not ddl.ctx.access.owns(found):
         raise QueryError(f'permission denied to copy database "{name}"', "42501")
+    if await ddl.hold(found, TableLockMode.ACCESS_SHARE) != found:
+        raise OutdatedError
     return found
 
 
@@ -81,7 +84,7 @@ async def create_database(ddl: Ddl, node: Node) -> str:
             raise unsupported(f"{option} {_text(arg)} of a database")
     if ddl.catalog.database_named(name) is not None:
         raise QueryError(f'database "{name}" already exists', "42P04")
-    template = _template(ddl, source)
+    template = await _template(ddl, source)
     database = Database(
         await ddl.new_oid(),
         name,
@@ -132,14 +135,7 @@ async def drop_database(ddl: Ddl, node: Node) -> str:
     if options_by_name(node.get("options", []), ("force",)) and await ddl.ctx.sessions_left(name):
         raise unsupported("FORCE for a database that is in use", hint="End its sessions with pg_terminate_backend.")
     check_no_slots(ddl.store.current(name).objects)
-    users = await ddl.ctx.sessions_left(name)
-    if users:
-        plural = "is 1 other session" if users == 1 else f"are {users} other sessions"
-        raise QueryError(
-            f'database "{name}" is being accessed by other users',
-            "55006",
-            detail=f"There {plural} using the database.",
-        )
+    await _take_from_users(ddl, database)
     await ddl.store.catch_up()  # the last sessions may have made temporary tables meanwhile
     inside = ddl.store.current(name)
     for table in inside.tables():
@@ -155,8 +151,23 @@ async def rename_database(ddl: Ddl, old: str, new: str) -> None:
     database = database_named(ddl, old)
     if database.id == ddl.database_id:
         raise QueryError("current database cannot be renamed", "0A000")
-    if await ddl.ctx.sessions_left(old):
-        raise QueryError(f'database "{old}" is being accessed by other users', "55006")
+    await _take_from_users(ddl, database)
     if ddl.catalog.database_named(new) is not None:
         raise QueryError(f'database "{new}" already exists', "42P04")
     await ddl.put(replace(database, name=new))
+
+
+async def _take_from_users(ddl: Ddl, database: Database) -> None:
+    """Keep logins out until the transaction ends. Raises: 42501; 55006 if sessions stay; OutdatedError."""
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.require_owner(database)
+    if await ddl.hold(database, TableLockMode.ACCESS_EXCLUSIVE) != database:
+        raise OutdatedError
+    users = await ddl.ctx.sessions_left(database.name)
+    if users:
+        plural = "is 1 other session" if users == 1 else f"are {users} other sessions"
+        raise QueryError(
+            f'database "{database.name}" is being accessed by other users',
+            "55006",
+            detail=f"There {plural} using the database.",
+        )

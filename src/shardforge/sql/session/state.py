@@ -55,6 +55,10 @@ class SessionState(Process):
     ) -> None:
         super().__init__(process_id, user, database, secret, origin, settings, instance.clock.wall_us())
         self.instance = instance
+        self.database_id = instance.catalog.current(database).database.id
+        """A later database of the same name is another one."""
+        self.has_lasting_effects = False
+        """Whether the statement has done what no rollback undoes: it has committed, or changed a session's lock."""
         self.coordinator: Coordinator = instance.store.coordinator
         self.prepared: dict[str, Prepared] = {}
         self.cursors: dict[str, Cursor] = {}
@@ -89,7 +93,10 @@ class SessionState(Process):
         if self.overlay is not None:
             self.overlay = self.instance.catalog.refresh(self.overlay)
             return self.overlay
-        return self.instance.catalog.current(self.database)
+        committed = self.instance.catalog.snapshot_of(self.database_id)
+        if committed is None:
+            raise QueryError(f'database "{self.database}" does not exist', "3D000")
+        return committed
 
     @property
     def search_path(self) -> tuple[str, ...]:

@@ -44,10 +44,10 @@ def schema_of(session: SessionState) -> str:
 
 def oid_of(session: SessionState, *, committed: bool) -> int:
     """The oid of the session's temporary schema; 0 when it has none. `committed`: before its transaction."""
-    catalog = session.instance.catalog
-    if session.instance.reads_past or catalog.database_named(session.database) is None:
+    before = session.instance.catalog.snapshot_of(session.database_id)
+    if session.instance.reads_past or before is None:
         return 0
-    snapshot = catalog.current(session.database) if committed else session.catalog
+    snapshot = before if committed else session.catalog
     schema = snapshot.schema_by_name(f"{TEMPORARY_PREFIX}{session.process_id}")
     return 0 if schema is None else schema.id
 

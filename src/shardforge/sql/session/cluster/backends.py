@@ -63,7 +63,7 @@ class Backends:
         end = loop.time() + seconds
         while True:
             patience = min(end - loop.time(), ENDING_SECONDS)
-            left = sum(await _OF_DATABASE.ask_all(self._instance, (database, but, patience)))
+            left = sum(await _OF_DATABASE.ask_living(self._instance, (database, but, patience)))
             if not left or loop.time() >= end:
                 return left
 

@@ -40,6 +40,12 @@ class Question(Generic[A, R]):
         others = await self.ask_others(instance, argument)
         return [await self._answer(instance, argument), *others]
 
+    async def ask_living(self, instance: Instance, argument: A) -> list[R]:
+        """As `ask_all`, but a silent process is waited for until it is dead."""
+        membership = instance.membership
+        others = {} if membership is None else await membership.everywhere(self.method, argument)
+        return [await self._answer(instance, argument), *others.values()]
+
     async def ask_others(self, instance: Instance, argument: A) -> list[R]:
         """The answers of the other processes."""
         membership = instance.membership
