@@ -420,11 +420,14 @@ class Ddl:
                 now = self.current(change)
                 if read is not None and now is not read and now != read:
                     raise OutdatedError
-            for kind, oid in sorted(() if new is None else newly_named(known, new)):
-                await self._keep(kind, oid)
+            await self.keep(() if new is None else newly_named(known, new))
+
+    async def keep(self, named: Iterable[tuple[str, int]]) -> None:
+        """Let nobody drop these objects, each a kind and an oid, before the transaction ends. Raises: OutdatedError."""
+        for kind, oid in sorted(named):
+            await self._keep(kind, oid)
 
     async def _keep(self, kind: str, oid: int) -> None:
-        """Let nobody drop what an object names before this transaction has ended. Raises: OutdatedError."""
         if lock_key(kind, oid, self.database_id) in self.ctx.lock_owner.held:
             return
         named = Change(kind, 0 if kind == "role" else self.database_id, oid, None)

@@ -6,7 +6,7 @@ Adding a statement: a function `(ddl, node) -> command tag` in a module of this 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from typing import Final, TypeVar
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
@@ -50,6 +50,7 @@ from shardforge.sql.ddl.usertypes.text_search import alter_configuration, alter_
 from shardforge.sql.ddl.views.rules import create_rule
 from shardforge.sql.ddl.views.statements import create_view
 
+T = TypeVar("T")
 Run = Callable[[Ddl, Node], Awaitable[str]]
 ATTEMPTS_MAX: Final = 1000
 """A statement keeps the locks of its earlier attempts, so it needs one more only for each object that others change."""
@@ -163,13 +164,18 @@ async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
     yield_point()  # a script may have many, and each copies the catalog's indexes
     if ctx.store.peers.others and "LockStmt" not in node:
         await ctx.store.catch_up()  # it may depend on objects that it does not lock, such as others' temporary ones
+    return await on_current_catalog(ctx, text, lambda ddl: _run(ddl, node))
+
+
+async def on_current_catalog(ctx: DdlContext, text: str, work: Callable[[Ddl], Awaitable[T]]) -> T:
+    """The result of some DDL, which begins again while it meets an OutdatedError before its first change."""
     attempts = 0
     while True:
         ddl, read = Ddl(ctx, text, repeated=True), ctx.catalog
         attempts += 1
         with naming_types(ctx.catalog, ctx.search_path):
             try:
-                return await _run(ddl, node)
+                return await work(ddl)
             except OutdatedError:
                 # With the same catalog, another attempt would fail in the same way.
                 if not ddl.may_repeat or ctx.catalog is read or attempts == ATTEMPTS_MAX:
@@ -180,4 +186,5 @@ async def create_table_for_query(
     into: Node, columns: Sequence[OutputColumn], ctx: DdlContext, if_not_exists: bool = False
 ) -> Table | None:
     """Make the table of CREATE TABLE AS or SELECT INTO; None when it exists already and may."""
-    return await create_table_module.create_table_for_query(Ddl(ctx), into, columns, if_not_exists=if_not_exists)
+    create = create_table_module.create_table_for_query
+    return await on_current_catalog(ctx, "", lambda ddl: create(ddl, into, columns, if_not_exists=if_not_exists))

@@ -48,6 +48,7 @@ async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
     query, used, bound = resolve_query(ddl, node["query"])
     if uses_temporary(ddl, used):
         raise QueryError("materialized views must not use temporary tables or views", "0A000")
+    await ddl.keep([*[("relation", oid) for oid in used], *[("routine", oid) for oid in routines_used(bound)]])
     table = await create_table_for_query(ddl, into, bound.outputs, if_not_exists=bool(node.get("if_not_exists")))
     if table is None:
         return None

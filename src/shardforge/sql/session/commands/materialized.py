@@ -8,6 +8,7 @@ from typing import Any
 
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.dispatch import on_current_catalog
 from shardforge.sql.ddl.views import materialized
 from shardforge.sql.session.commands.ddl_context import SessionDdl
 from shardforge.sql.session.outcome import Outcome
@@ -23,13 +24,13 @@ async def create(session: SessionState, node: Node, prepared: Prepared) -> Outco
     """CREATE MATERIALIZED VIEW [IF NOT EXISTS] ... [WITH NO DATA]."""
     context = session.context()
     context.transaction = session.transaction()
-    ddl = Ddl(SessionDdl(session), prepared.statement.text)
+    ctx, text = SessionDdl(session), prepared.statement.text
     with context.transaction.as_of_now():
-        table = await materialized.create_materialized_view(ddl, node)
+        table = await on_current_catalog(ctx, text, lambda ddl: materialized.create_materialized_view(ddl, node))
     if table is None or node["into"].get("skipData"):
         return Outcome("CREATE MATERIALIZED VIEW")
     with as_owner(session, table):
-        return Outcome(f"SELECT {await _fill(session, ddl, table, prepared)}")
+        return Outcome(f"SELECT {await _fill(session, Ddl(ctx, text), table, prepared)}")
 
 
 async def refresh(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
@@ -38,9 +39,10 @@ async def refresh(session: SessionState, node: Node, prepared: Prepared, params:
         raise read_only.refusal("REFRESH MATERIALIZED VIEW")
     context = session.context()
     context.transaction = session.transaction()
-    ddl = Ddl(SessionDdl(session), prepared.statement.text)
+    ctx, text = SessionDdl(session), prepared.statement.text
     with context.transaction.as_of_now():
-        table = await materialized.begin_refresh(ddl, node)
+        table = await on_current_catalog(ctx, text, lambda ddl: materialized.begin_refresh(ddl, node))
+    ddl = Ddl(ctx, text)
     with as_owner(session, table):
         if node.get("concurrent"):
             select = _rows_of(ddl, table)
