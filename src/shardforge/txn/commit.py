@@ -68,9 +68,12 @@ def unknown_outcome() -> TransactionError:
     )
 
 
-def _unreachable(error: DatabaseError) -> TransactionError:
+class NoLeaderError(TransactionError):
     """Nothing was committed. Programs repeat a transaction for 40001, and would take 57P03 for a lost connection."""
-    return TransactionError(f"could not commit: {error.message}", "40001", hint=error.hint)
+
+
+def _unreachable(error: DatabaseError) -> TransactionError:
+    return NoLeaderError(f"could not commit: {error.message}", "40001", hint=error.hint)
 
 
 class CommitProcess:

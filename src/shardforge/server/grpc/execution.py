@@ -40,6 +40,7 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.statements import check_parameter_count
 from shardforge.sql.session.process import Origin
+from shardforge.sql.session.repetition import repeated
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.transaction.commit_key import COMMITTED_BEFORE, committed_before
@@ -98,8 +99,7 @@ async def execute_query(
     budget = _budget(request.max_result_bytes)
 
     async def work(run: _Run) -> bytes:
-        result = await run.statement(request.sql, request.parameters, budget, own=True)
-        await run.commit()
+        result = await run.alone(request.sql, request.parameters, budget)
         rest = pb.ExecuteQueryResponse(notices=run.notices())
         return await _joined([*delimited(_QUERY_RESULT, result), rest.SerializeToString()])
 
@@ -250,6 +250,21 @@ class _Run:
         Returns a QueryResult, in pieces.
         """
         return await self._guarded(sql, lambda: yielding.preemptible(self._whole(sql, values, budget, own=own)))
+
+    async def alone(self, sql: str, values: Sequence[pb.Value], budget: Budget) -> list[bytes]:
+        """As `statement`, in a transaction of its own, which is committed."""
+
+        async def attempt() -> list[bytes]:
+            self.failure = None
+            result = await self.statement(sql, values, budget.unspent(), own=True)
+            await self.commit()
+            return result
+
+        try:
+            return await attempt()
+        except DatabaseError as error:
+            failure = error
+        return await repeated(self._session, failure, lambda: True, attempt)
 
     async def _whole(self, sql: str, values: Sequence[pb.Value], budget: Budget, *, own: bool) -> list[bytes]:
         session, begun = self._session, perf_counter()

@@ -179,6 +179,10 @@ class Budget:
         self._bytes_max = bytes_max
         self._left = bytes_max
 
+    def unspent(self) -> Budget:
+        """Another one of the same size."""
+        return Budget(self._bytes_max)
+
     def spend(self, size: int) -> None:
         """Raises QueryError 54000 when that is more than there is."""
         self._left -= size

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -33,6 +34,7 @@ from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.session.commands.prepared_sql import fetches_binary
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.repetition import repeated
 from shardforge.sql.session.replication import commands as replication
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.types.encodings import UTF8
@@ -50,6 +52,9 @@ UNNAMED_PORTAL: Final = b"P\0"
 """The most common body of Describe."""
 WHOLE_PORTAL: Final = b"\0\0\0\0\0"
 """The most common body of Execute: all rows of the unnamed portal."""
+
+UNDER_WAY: Final = -1
+"""In place of the position in the output at which a statement's answers end."""
 
 SLICE_NS: Final = 2_000_000
 """The time slice in which one client's messages are answered before the flow yields."""
@@ -90,6 +95,12 @@ class Conversation:
         self.fetch: Fetch | None = None
         """The row for which that message waits instead. The flow stays parked meanwhile."""
         self._fetch_began = 0.0
+        self._statements = 0
+        """How many have begun since ReadyForQuery, and one more if that was inside a block."""
+        self._asked = b""
+        """The body of the last Query or Execute."""
+        self._answers_from = self._answers_end = 0
+        """The positions in the output between which its answers stand."""
         self._immediate: dict[int, Callable[[bytes], bool]] = {
             PARSE: self._parse,
             BIND: self._bind,
@@ -294,12 +305,15 @@ class Conversation:
     async def _carry_out(self, kind: int, body: bytes) -> None:
         """Answer a message that may have to wait."""
         if kind == EXECUTE:
+            self._begin_answers(body, self.output.position())
             name, rows_max = frontend.read_execute(body)
             if self._extended.is_brief(name):
                 await self._execute(name, rows_max)
             else:
                 await yielding.preemptible(self._execute(name, rows_max))
+            self._answers_end = self.output.position()
         elif kind == QUERY:
+            self._begin_answers(body, self.output.position())
             large = len(body) > LARGE_BYTES
             text = await yielding.run_preemptible(frontend.read_query, body) if large else frontend.read_query(body)
             await self._simple_query(text)
@@ -325,7 +339,13 @@ class Conversation:
         self._start_timer()
         self.running = True
         try:
-            await statement
+            failure: DatabaseError | None = None
+            try:
+                await statement
+            except DatabaseError as error:
+                failure = error
+            if failure is not None:
+                await repeated(self.session, failure, partial(self._take_back, kind), self._again(kind))
         except asyncio.CancelledError:
             if connection.terminated is not None and connection.terminated is connection.cancel_reason:
                 raise
@@ -346,6 +366,33 @@ class Conversation:
             self._timer.stop(goes_on=kind in (PARSE, BIND, DESCRIBE))
             connection.settle()
 
+    def _begin_answers(self, body: bytes, position: int) -> None:
+        """A Query or an Execute is being answered, from a position in the output on."""
+        self._statements += 1
+        self._asked, self._answers_from, self._answers_end = body, position, UNDER_WAY
+
+    def _take_back(self, kind: int) -> bool:
+        """Withdraw the answers to a statement that was alone, when it or the Sync behind it has failed."""
+        if self._statements != 1 or kind not in (QUERY, EXECUTE, SYNC) or len(self._extended.portals) > 1:
+            return False
+        if self._answers_end != UNDER_WAY and (kind != SYNC or self._answers_end != self.output.position()):
+            return False  # another message came after it
+        return self.output.take_back_since(self._answers_from)
+
+    def _again(self, kind: int) -> Callable[[], Awaitable[None]]:
+        """The work of answering the last statement once more, and the Sync if that has failed."""
+        body, portals = self._asked, [] if kind == QUERY else list(self._extended.portals.items())
+
+        async def again() -> None:
+            self._statements = 0
+            for name, portal in portals:
+                await self._extended.bind_again(name, portal)
+            await self._carry_out(QUERY if kind == QUERY else EXECUTE, body)
+            if kind == SYNC:
+                await self._carry_out(SYNC, b"")
+
+        return again
+
     def _start_timer(self) -> None:
         """The statement's clock takes the place of the idle one."""
         self._timer.start(self.session.settings.statement_timeout_ms)
@@ -355,7 +402,6 @@ class Conversation:
 
     async def _failed(self, error: DatabaseError) -> None:
         session = self.session
-        error = await session.cause_of(error)
         await session.fail()
         await self._extended.end_transaction()
         self._log.failed(session, self._kind, error)
@@ -372,6 +418,7 @@ class Conversation:
         if session.channels.inbox and session.status == "I":
             self._delivery.send()
         session.state = "idle" if session.status == "I" else "idle in transaction"
+        self._statements = 0 if session.status == "I" else 1
         self.output.ready(session.status)
 
     def pause_writing(self) -> None:
@@ -451,6 +498,8 @@ class Conversation:
         session, output = self.session, self.output
         empty = True
         async for prepared in statements(session, text):
+            if not empty:
+                self._statements += 1
             empty = False
             if self._connection.cancelled:
                 raise asyncio.CancelledError  # it came amid a commit, which ended first
@@ -507,8 +556,11 @@ class Conversation:
         session, prepared = self.session, portal.prepared
         self._kind = prepared.kind
         session.begin_statement(prepared.text)
+        position = self.output.position()
         if not self._extended.execute_now(portal, rows_max):
             return False
+        self._begin_answers(body, position)
+        self._answers_end = self.output.position()
         self._timer.spent = 0.0
         self._log.done(session, prepared, perf_counter() - begun, self.output.tag)
         return True

@@ -426,6 +426,13 @@ class Extended:
                 self.output.suspend(rows_max)
                 return
 
+    async def bind_again(self, name: str, portal: Portal) -> None:
+        """Put a portal that has not run in the place of one whose transaction was rolled back."""
+        await self.end_transaction()
+        again = self.portals[name] = Portal(portal.prepared, portal.params, portal.formats, portal.shape)
+        if name:
+            again.cursor = self.session.cursors[name] = self._cursor(name, again)
+
     async def close(self, kind: str, name: str) -> None:
         """Close a statement or a portal; closing what is not there is no error."""
         if kind == "S":

@@ -50,6 +50,8 @@ class Output:
         self._size = 0
         self._due = 0
         """The number of pieces that are due."""
+        self._gone = 0
+        """The number of pieces that have left the queue."""
         self._ended = False
         self._amid = False
         """Whether a part of a message has been written."""
@@ -87,6 +89,19 @@ class Output:
         self._size -= len(pieces.pop())
         return True
 
+    def position(self) -> int:
+        """The number of all pieces so far."""
+        return self._gone + len(self._pieces)
+
+    def take_back_since(self, position: int) -> bool:
+        """Whether nothing behind a position is due or written: then it never is."""
+        kept = position - self._gone
+        if kept < self._due:
+            return False
+        self._size -= sum(map(len, self._pieces[kept:]))
+        del self._pieces[kept:]
+        return True
+
     def mark_due(self) -> None:
         """The client may wait for all that is queued."""
         self._due = len(self._pieces)
@@ -107,6 +122,7 @@ class Output:
         if due != len(pieces) and self._size <= WRITE_BYTES:
             rest = pieces[due:]
             del pieces[due:]
+        self._gone += len(pieces)
         joined = sliced.gathered(pieces, self._size)
         self._pieces = rest
         self._size = sum(map(len, rest)) if rest else 0
@@ -161,6 +177,7 @@ class Output:
 
     async def _send_slowly(self) -> None:
         """Write what is queued, a part only when the client has taken those before: TLS encrypts each at once."""
+        self._gone += len(self._pieces)
         pieces = sliced.gathered(self._pieces, self._size)
         self._pieces, self._size, self._due = [], 0, 0
         self._amid = True

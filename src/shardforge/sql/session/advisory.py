@@ -104,6 +104,7 @@ class SessionLocks:
         if not transactional:
             holds.counts[shared] += 1
             self.journal.append((key, shared, 1))
+            self._session.has_lasting_effects = True
         elif shared not in holds.transactional:
             holds.transactional.add(shared)
             self.transactional.append((key, shared))
@@ -120,6 +121,7 @@ class SessionLocks:
             return False
         holds.counts[shared] -= 1
         self.journal.append((key, shared, -1))
+        self._session.has_lasting_effects = True
         self._relax(key, holds)
         self._settle()
         return True

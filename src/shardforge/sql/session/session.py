@@ -43,6 +43,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.plan_cache.shared_plans import prepare_shared
 from shardforge.sql.session.plan_cache.statements import prepare_statement
 from shardforge.sql.session.process import NO_ORIGIN, Origin
+from shardforge.sql.session.repetition import repeated
 from shardforge.sql.session.replication.slots import SessionSlots
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
@@ -178,6 +179,7 @@ class Session(SessionState):
             raise failure
         announcement = None
         if transaction is not None:
+            self.has_lasting_effects = True
             self.instance.telemetry.committed(self.database)
             if logged is not None and not transaction.undecided:
                 announcement = commit.publish(self, transaction, logged)
@@ -274,6 +276,7 @@ class Session(SessionState):
         self.statement_us = self.state_us = self.instance.clock.wall_us()
         if self.status == "I" and self._transaction is None:
             self.transaction_us = self.statement_us
+            self.has_lasting_effects = False
             if self.config_changes != self.instance.live.changes and self.settled:
                 self.config_changes = self.instance.live.changes
                 self.settings.inherit(defaults_of(self.instance.live))
@@ -440,18 +443,25 @@ class Session(SessionState):
         return result
 
     async def _execute(self, text: str, params: Sequence[Any]) -> tuple[list[Row], str]:
+        alone = self.status == "I" and self.settled
+        try:
+            return await self._execute_once(text, params)
+        except DatabaseError as error:
+            failure = error
+        return await repeated(self, failure, lambda: alone, partial(self._execute_again, text, params))
+
+    async def _execute_again(self, text: str, params: Sequence[Any]) -> tuple[list[Row], str]:
+        self.begin_statement(text)
+        return await self._execute_once(text, params)
+
+    async def _execute_once(self, text: str, params: Sequence[Any]) -> tuple[list[Row], str]:
         result: tuple[list[Row], str] = [], ""
-        failure: DatabaseError | None = None
         try:
             prepared = self.prepare(text)
             if prepared is not None:
                 result = await self.fetch_all(await run_undescribed(self.run, prepared, params))
         except RecursionError:
             raise too_deep() from None
-        except DatabaseError as error:
-            failure = error
-        if failure is not None:
-            raise await self.cause_of(failure)
         await self.finish_implicit()
         return result
 
