@@ -162,25 +162,25 @@ class Client:
             driver.close()
         return answer
 
-    async def visit(self, work: Callable[[Session], Awaitable[T]], seconds: float) -> Answer[T]:
-        """Run `work` over a new connection to any node, and close it."""
+    async def visit(self, work: Callable[[Session], Awaitable[T]], seconds: float, **login: str) -> Answer[T]:
+        """Run `work` over a new connection to any node, and close it. `login`: its further parameters."""
         await asyncio.sleep(self._world.delay())
         node = self.random.choice(self._nodes)
         if not node.running:
             return Answer("refused")
         driver = node.connect()
-        answer = await self._over(node, driver, work, seconds)
+        answer = await self._over(node, driver, work, seconds, **login)
         driver.close()
         self.answers[answer.outcome] = self.answers.get(answer.outcome, 0) + 1
         return answer
 
     async def _over(
-        self, node: SimNode, driver: Driver, work: Callable[[Session], Awaitable[T]], seconds: float
+        self, node: SimNode, driver: Driver, work: Callable[[Session], Awaitable[T]], seconds: float, **login: str
     ) -> Answer[T]:
         async def run() -> T:
             await self._world.while_paused(node.id)
             if not driver.idle:
-                await driver.log_in()
+                await driver.log_in(**login)
             return await work(cast("Session", driver))  # workloads ask for nothing else
 
         return await self._outcome(asyncio.create_task(run()), seconds)

@@ -21,6 +21,7 @@ from shardforge.sim.checkers import (
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.workloads.backups import BackedUp
 from shardforge.sim.workloads.deadlocks import Deadlocks
+from shardforge.sim.workloads.definitions import Definitions
 from shardforge.sim.workloads.families import Families
 from shardforge.sim.workloads.followed import Followed
 from shardforge.sim.workloads.holders import Holders
@@ -457,6 +458,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "slot": SlotReader,
     "subscriber": Subscriber,
     "moments": Moments,
+    "definitions": Definitions,
 }
 """The workloads by the names that --workload takes."""
 UNWIRED = ("fed-bank", "backup", "followed", "loads", "moments", "slot", "subscriber")
