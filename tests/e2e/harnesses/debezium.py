@@ -22,7 +22,7 @@ from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.waiting import until
 
 SILENCE_SECONDS_MAX = 180
-ENDS_MAX = 30
+ENDS_MAX = 5
 """So often Debezium may end by itself, as it does after some errors of its connection."""
 EVENTS = 20
 SETTINGS = {
@@ -67,15 +67,10 @@ class Debezium:
         subprocess.run(["javac", "-proc:none", "-cp", self._class_path, "-d", self._folder, source], check=True)
 
     def _start(self) -> subprocess.Popen[bytes]:
-        """Each start prefers another node. The driver takes a list of hosts, and the last one's port comes apart."""
-        addresses = [f"{node.host}:{node.port}" for node in self._cluster.nodes.values()]
-        first = self._starts % len(addresses)
-        hosts, _, port = ",".join(addresses[first:] + addresses[:first]).rpartition(":")
-        own = {
-            "database.hostname": hosts,
-            "database.port": port,
-            "offset.storage.file.filename": self._folder / "offsets",
-        }
+        """Debezium takes only one host, so each start is at the next node."""
+        node = self._cluster.nodes[1 + self._starts % len(self._cluster.nodes)]
+        offsets = self._folder / "offsets"
+        own = {"database.hostname": node.host, "database.port": node.port, "offset.storage.file.filename": offsets}
         settings = self._folder / "settings"
         settings.write_text("".join(f"{name}={value}\n" for name, value in (SETTINGS | own).items()))
         self._starts += 1
@@ -152,12 +147,12 @@ def run(cluster: ClusterProcesses, debezium: Debezium, *, kills: int, rows: int)
         debezium.read_until(large, rows // 4)
         number = cluster.serving() if kill % 2 else 1 + kill // 2 % len(cluster.nodes)
         cluster.nodes[number].kill()
+        cluster.nodes[number].start()
         debezium.read_until(large, rows // 2)
         debezium.kill()
         arrived = len(large & debezium.positions.keys())
         assert arrived < len(large), "the transaction is too small to be interrupted"
         print(f"kill {kill}: node {number}, and Debezium after {arrived} of {len(large)} rows", flush=True)
-        cluster.nodes[number].start()
         cluster.settle()
     debezium.read_until(last := commit(cluster, range(1)), 1)
     wanted |= last
