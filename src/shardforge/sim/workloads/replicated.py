@@ -224,7 +224,10 @@ class SlotReader(_Published):
         source, end = await _state(session), _now() + CATCH_UP_SECONDS
         self._copy["sent_accounts"] = Counter(self._balances.items())
         while self._copy != source and _now() < end:
-            await self._read(self._position, math.inf, 2, session)
+            before = self._position
+            await self._read(before, math.inf, 2, session)
+            if self._position > before:  # where statements are often interrupted, a long backlog takes its time
+                end = _now() + CATCH_UP_SECONDS
         return self._verdict(session, source, self._copy)
 
 
