@@ -186,6 +186,15 @@ async def a_snapshot_is_imported_at_a_node_that_has_restarted(cluster):
         await cluster.restart(3)
 
 
+async def the_past_is_read_behind_a_detach(cluster):
+    two, three = await changer_and_user(cluster)
+    await asyncio.sleep(5)
+    await two.run("ALTER TABLE acct DETACH PARTITION acct_0")
+    await three.run("SET shardforge.as_of_system_time = '-2s'")
+    assert await three.outcome("SELECT FROM t") == "ok"
+    assert await three.outcome("SELECT sum(balance) FROM acct") == "0A000"
+
+
 async def log_in(cluster, database):
     driver = cluster[3].connect()
     try:
@@ -305,6 +314,10 @@ MUTANTS = {
     "a loaded index has no date": (
         a_snapshot_is_imported_at_a_node_that_has_restarted,
         (readability.loaded, "table.readable_from, timestamp", "table.readable_from, ALWAYS"),
+    ),
+    "the past has today's partitions": (
+        the_past_is_read_behind_a_detach,
+        (CatalogStore._note_redefined, " or _family(known) != _family(table)", ""),
     ),
     "logins pass the lock of their database": (a_login_comes_while_its_database_goes, OPEN_DOOR),
     "a silent process has no sessions": (

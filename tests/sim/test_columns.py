@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
 from shardforge.config import Config
 from shardforge.node.serving_term import ServingTerm
 from shardforge.sql.columnar import database, keeper, sharing
+from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.txn import subscription
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
@@ -123,4 +125,24 @@ def test_a_query_ends_at_the_first_process_when_its_client_is_gone(
         await until(lambda: not running(), 4 if ending == "crash" else 0.5)
 
     monkeypatch.setattr(sharing, "ABANDONED_SECONDS", 3)
+    play(scene)
+
+
+@pytest.mark.interpreted
+def test_a_query_that_goes_to_the_copy_is_planned_for_its_new_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    wait = ColumnarQueries.wait
+
+    async def scene(cluster: Cluster, writer: SceneClient) -> None:
+        async def wait_beside_ddl(queries: ColumnarQueries, *how: Any) -> None:
+            monkeypatch.setattr(ColumnarQueries, "wait", wait)
+            move = "WITH old AS (DELETE FROM ONLY sale WHERE id < 9 RETURNING *) INSERT INTO child TABLE old"
+            await writer.run("BEGIN", "CREATE TABLE child () INHERITS (sale)", move, "COMMIT")
+            await wait(queries, *how)
+
+        reader = await cluster.session(FIRST)
+        expected = await reader.rows(REPORT)
+        monkeypatch.setattr(ColumnarQueries, "wait", wait_beside_ddl)
+        assert await reader.rows(REPORT) == expected
+        assert await reader.value("SELECT count(*) FROM child") == 8
+
     play(scene)

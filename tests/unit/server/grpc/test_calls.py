@@ -16,6 +16,8 @@ import pytest
 from shardforge.client import AsyncClient, connect_async
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError
 from shardforge.node import Node
+from shardforge.shard.leader.leader import lost_locks
+from shardforge.txn.transaction import Transaction
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1 import database_pb2_grpc as pb_grpc
 from shardforge.v1.details import DETAILS, error_of
@@ -413,3 +415,21 @@ def test_sessions_are_limited_as_all_are() -> None:
         assert [result.rows_affected for result in await asyncio.gather(*tasks)] == [1, 1]
 
     check(body, few)
+
+
+@pytest.mark.interpreted
+async def test_a_single_statement_is_run_again_when_it_has_lost_its_locks(monkeypatch: pytest.MonkeyPatch) -> None:
+    commit = Transaction.commit
+
+    async def fail_once(transaction: Transaction) -> None:
+        if transaction.definitions is None:
+            return await commit(transaction)
+        monkeypatch.setattr(Transaction, "commit", commit)
+        raise lost_locks()
+
+    async with served() as (_, client):
+        await client.execute("CREATE TABLE t AS SELECT 1 AS n")
+        monkeypatch.setattr(Transaction, "commit", fail_once)
+        assert (await client.execute("UPDATE t SET n = n + 1 RETURNING n")).rows == [(2,)]
+        assert Transaction.commit is commit
+        assert (await client.execute("TABLE t")).rows == [(2,)]
