@@ -135,6 +135,10 @@ class TransactionError(DatabaseError):
     default_sqlstate = "40001"
 
 
+class NoLeaderError(TransactionError):
+    """Nothing was committed, because a shard has had no leader for long."""
+
+
 def unsupported(what: str, *, hint: str = "", position: int = 0) -> QueryError:
     """The error for a PostgreSQL feature that is not here: `0A000`, never a wrong answer."""
     return QueryError(f"{what} is not supported", "0A000", hint=hint, position=position)

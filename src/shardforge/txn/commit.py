@@ -15,7 +15,7 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from shardforge.errors import DatabaseError, TransactionError
+from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.ids import INFINITY, META_SHARD, Timestamp
 from shardforge.scheduler.yielding import each, preemptible
 from shardforge.shard.access import Shard, ask_all
@@ -68,11 +68,8 @@ def unknown_outcome() -> TransactionError:
     )
 
 
-class NoLeaderError(TransactionError):
-    """Nothing was committed. Programs repeat a transaction for 40001, and would take 57P03 for a lost connection."""
-
-
 def _unreachable(error: DatabaseError) -> TransactionError:
+    """Programs repeat a transaction for 40001, and would take 57P03 for a lost connection."""
     return NoLeaderError(f"could not commit: {error.message}", "40001", hint=error.hint)
 
 

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from shardforge.errors import DatabaseError, TransactionError
-from shardforge.txn.commit import NoLeaderError
+from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.txn.coordinator import Isolation
 
 if TYPE_CHECKING:
