@@ -31,12 +31,6 @@ FOR_SUPERUSERS: Final = {
 """Catalog tables that others may not read."""
 
 
-def reads_as_reader(view: View) -> bool:
-    """Whether the view has security_invoker, which may be written in any way that a boolean is."""
-    given = dict(option.split("=", 1) for option in view.options).get("security_invoker", "off").lower()
-    return given == "on" or any(word.startswith(given) for word in ("true", "yes", "1"))
-
-
 @dataclass(slots=True, eq=False)
 class Needs:
     """The rights noted so far."""
@@ -91,7 +85,7 @@ class Needs:
     def in_view(self, view: View) -> Iterator[None]:
         """Note the needs inside the block for the view's owner, or with security_invoker for the current user."""
         before = self.role
-        self.role = 0 if reads_as_reader(view) else view.owner
+        self.role = 0 if view.has_option("security_invoker") else view.owner
         try:
             yield
         finally:

@@ -262,6 +262,11 @@ class View(msgspec.Struct, frozen=True):
     former_names: tuple[str, ...] = ()
     """The aliases in `query` that only keep names from before a rename: `t` a relation's, `t()` its columns'."""
 
+    def has_option(self, name: str) -> bool:
+        """Whether an option is on, which may be written in any way that a boolean is."""
+        given = dict(option.split("=", 1) for option in self.options).get(name, "off").lower()
+        return given == "on" or any(word.startswith(given) for word in ("true", "yes", "1"))
+
     def fires_instead(self, event: str) -> bool:
         """Whether triggers carry out an 'i' INSERT, 'u' UPDATE or 'd' DELETE."""
         return any(trigger.timing == "i" and event in trigger.events for trigger in self.triggers)

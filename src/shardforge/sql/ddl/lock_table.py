@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.bind.inheritance import children_of
 from shardforge.sql.bind.partitions import partitions_of
-from shardforge.sql.bind.rights import reads_as_reader
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.privileges import Access, access_of
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -60,7 +59,11 @@ class _Locking:
 
     async def _lock_sources(self, view: View) -> None:
         ddl = self._ddl
-        access = ddl.ctx.access if reads_as_reader(view) else access_of(ddl.catalog, ddl.catalog.role_by_id(view.owner))
+        access = (
+            ddl.ctx.access
+            if view.has_option("security_invoker")
+            else access_of(ddl.catalog, ddl.catalog.role_by_id(view.owner))
+        )
         for node in _range_vars(parse_query(view.query)):
             found = find(ddl, node) if "schemaname" in node else None  # a stored query names only WITH queries without
             if isinstance(found, View) or (isinstance(found, Table) and found.query is None):

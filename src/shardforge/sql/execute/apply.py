@@ -1,7 +1,12 @@
 """Subqueries in expressions: a column with the subquery's value for each row.
 
 A subquery that takes nothing from outside is run once a statement, another one once for each different set of
-values that it takes (remembered up to a bound). ANY and ALL over equalities of keys are looked up in a set.
+values that it takes (remembered up to a bound), or each time if it has side effects. ANY and ALL over equalities of
+keys are looked up in a set.
+
+`Apply` runs the subquery for a whole batch of rows. `LazyApply` runs none: it gives each row a *ticket*, the values
+that the subquery takes, and the subquery runs when an expression hands that ticket in. A ticket is plain data, so it
+may go through sorts, joins and files with its row.
 """
 
 from __future__ import annotations
@@ -16,16 +21,18 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import key_set
-from shardforge.scheduler.yielding import ROWS, each, parts, yield_point
+from shardforge.scheduler.yielding import ROWS, each, parts, wait_here, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
-from shardforge.sql.execute.expressions import Failure, Function, compile_expression, layout_of
+from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression, layout_of
 from shardforge.sql.execute.expressions.calls import implementation_of
 from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.read_ahead import ReadAhead
 from shardforge.sql.execute.rows import row_function
 from shardforge.sql.execute.scans import Correlated
+from shardforge.sql.plan import nodes
 from shardforge.sql.plan.comparisons import without_relabel
 from shardforge.sql.types.registry import is_array
 from shardforge.sql.types.values import Array
@@ -44,39 +51,24 @@ class Collected:
     """The different rows that have a NULL: they equal nothing, but may leave the answer unknown."""
 
 
-class Apply(Operator):
-    """The source's rows with one value more."""
+class _Subquery:
+    """A subquery and its test, for rows with these columns."""
 
-    def __init__(
-        self,
-        columns: tuple[ColumnId, ...],
-        source: Operator,
-        inner: Operator,
-        kind: str,
-        test: Expression | None,
-        outer: Sequence[ColumnId],
-        lazy: bool,
-        element_type: int,
-        has_effects: bool,
-    ) -> None:
-        super().__init__(columns)
-        self.has_effects = has_effects and bool(outer)
-        self._source = source
+    def __init__(self, node: nodes.Apply, inner: Operator, columns: tuple[ColumnId, ...]) -> None:
+        layout = layout_of(columns)
         self._inner = inner
-        self._kind = kind
-        self._lazy = lazy
-        self._nested = is_array(element_type) if element_type else False
-        self._given = [(column, source.layout[column]) for column in outer if column in source.layout]
-        self._enclosing = [column for column in outer if column not in source.layout]
-        self.once = not outer
-        self.subquery = Correlated(inner, self._given)
+        self._kind = node.kind
+        self._nested = is_array(node.element_type) if node.element_type else False
+        self._given = [(column, layout[column]) for column in node.outer if column in layout]
+        self._enclosing = [column for column in node.outer if column not in layout]
+        self.correlated = Correlated(inner, self._given)
         self._test: Function | None = None
         self._probe: Function | None = None
-        if test is not None:
-            self._prepare_test(test, source, inner)
+        if node.test is not None:
+            self._test = compile_expression(node.test, layout_of(columns + inner.columns))
+            self._prepare_probe(node.test, layout, inner)
 
-    def _prepare_test(self, test: Expression, source: Operator, inner: Operator) -> None:
-        self._test = compile_expression(test, layout_of(source.columns + inner.columns))
+    def _prepare_probe(self, test: Expression, layout: Layout, inner: Operator) -> None:
         wanted, junction = (operator.eq, "and") if self._kind == "any" else (operator.ne, "or")
         pairs = test.args if isinstance(test, tree.BoolOp) and test.op == junction else (test,)
         if len(pairs) != len(inner.columns):
@@ -93,13 +85,7 @@ class Apply(Operator):
             ):
                 return
             probed.append(left)
-        self._probe = row_function(probed, source.layout)
-
-    def first_scan(self) -> Operator | None:
-        return self._source.first_scan()
-
-    def open(self, run: Run) -> Cursor:
-        return _Applied(self, self._source.open(run), run)
+        self._probe = row_function(probed, layout)
 
     def identity(self, row: Row, run: Run) -> tuple[Any, ...]:
         """The values that the subquery takes from outside, by which its result is remembered."""
@@ -109,17 +95,8 @@ class Apply(Operator):
         return tuple(key)
 
     async def result(self, run: Run) -> Any:
-        """The subquery's result for the current outer row."""
+        """The subquery's value for the current outer row, or for ANY and ALL what that is found from."""
         yield_point()
-        try:
-            return await self._run(run)
-        except QueryError as error:
-            if not self._lazy:
-                raise
-            return Failure(error)
-
-    async def _run(self, run: Run) -> Any:
-        """The subquery's value, or for ANY and ALL what it is found from."""
         kind = self._kind
         if kind == "exists":
             return bool(await self._first_rows(1, run))
@@ -166,26 +143,43 @@ class Apply(Operator):
         return quantified(self._test, row, rows, run, use_or=use_or)
 
 
+class Apply(Operator):
+    """The source's rows with one value more."""
+
+    def __init__(self, node: nodes.Apply, source: Operator, inner: Operator, has_effects: bool) -> None:
+        super().__init__(node.columns)
+        self._source = source
+        self.once = not node.outer
+        self.has_effects = has_effects and not self.once
+        self.subquery = _Subquery(node, inner, source.columns)
+
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Applied(self, self._source.open(run), run)
+
+
 class _Applied(Cursor):
     def __init__(self, apply: Apply, source: Cursor, run: Run) -> None:
         self._apply = apply
         self._source = source if apply.once else Rationed(source)
         self._run = run
         self._pace = Pace()
-        self._ahead = apply.subquery.read_ahead()
+        self._ahead = apply.subquery.correlated.read_ahead()
 
     async def next(self, goal: int) -> list[Row] | None:
-        apply, run = self._apply, self._run
+        apply, subquery, run = self._apply, self._apply.subquery, self._run
         batch = await self._source.next(goal if run.stops or apply.once else self._pace.size(goal))
         if batch is None:
             return None
-        memory: dict[tuple[Any, ...], Any] = run.memo.setdefault(apply, {})
+        memory: dict[tuple[Any, ...], Any] = run.subqueries.setdefault(apply, {})
         if apply.once:
             if not memory:
-                memory[()] = await apply.result(run)
+                memory[()] = await subquery.result(run)
             once = memory[()]
-            return [(*row, apply.value(once, row, run)) for part in parts(batch) for row in part]
-        keys = [apply.identity(row, run) for row in batch]
+            return [(*row, subquery.value(once, row, run)) for part in parts(batch) for row in part]
+        keys = [subquery.identity(row, run) for row in batch]
         fresh: dict[tuple[Any, ...], Any] = {}  # for the results that there is no room to remember
         unknown: list[Row] = []
         for key, row in zip(keys, batch, strict=True):
@@ -202,16 +196,145 @@ class _Applied(Cursor):
                 if self._ahead is not None:
                     await self._ahead.prepare(unknown, done, run)
                 done += 1
-                apply.subquery.enter(row, run)
-                found = await apply.result(run)
+                subquery.correlated.enter(row, run)
+                found = await subquery.result(run)
                 (memory if len(memory) < REMEMBERED_MAX else fresh)[key] = found
             elif len(out) % ROWS == ROWS - 1:
                 yield_point()
-            out.append((*row, apply.value(found, row, run)))
+            out.append((*row, subquery.value(found, row, run)))
         return out
 
     def close(self) -> None:
         self._source.close()
+
+
+class LazyApply(Operator):
+    """The source's rows, each with a ticket for the `_Desk` in `run.subqueries[column]`."""
+
+    def __init__(self, node: nodes.Apply, source: Operator, inner: Operator, has_effects: bool) -> None:
+        super().__init__(node.columns)
+        self._source = source
+        self.has_effects = has_effects
+        self.outer = node.outer
+        self.pure = node.pure
+        self.per_row = any(column in source.layout for column in node.outer)
+        """Whether the subquery takes anything from the source's rows. Else it runs once for each execution at most."""
+        tested = sorted(walk.references(node.test).difference(node.outer, inner.columns))
+        taken = (*node.outer, *tested)
+        self.ticket = row_function([tree.ColumnRef(column, 0) for column in taken], source.layout)
+        self.reached = None if node.reached is None else compile_condition(node.reached, source.layout)
+        self.subquery = _Subquery(node, inner, taken)
+
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        desk: _Desk | None = run.subqueries.get(self)
+        if desk is None:
+            desk = run.subqueries[self] = _Desk(self)
+        elif self.outer and not self.pure:
+            desk.results.clear()
+        run.subqueries[self.columns[-1]] = desk
+        return _Ticketed(self, desk, self._source.open(run), run)
+
+
+class _Ticketed(Cursor):
+    def __init__(self, apply: LazyApply, desk: _Desk, source: Cursor, run: Run) -> None:
+        self._apply = apply
+        self._desk = desk
+        self._source = Rationed(source) if apply.per_row else apply.as_needed(source, run)
+        self._run = run
+        self._pace = Pace()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        apply, run = self._apply, self._run
+        batch = await self._source.next(goal if run.stops or not apply.per_row else self._pace.size(goal))
+        if batch is None:
+            return None
+        ticket = apply.ticket
+        rows: list[Row] = [(*row, ticket(row, run)) for part in parts(batch) for row in part]
+        self._desk.expect(rows)
+        return rows
+
+    def close(self) -> None:
+        self._source.close()
+
+
+class _Desk:
+    """Runs a subquery for the tickets that are handed in, and reads ahead for those that will probably follow."""
+
+    def __init__(self, apply: LazyApply) -> None:
+        self._apply = apply
+        self._subquery = apply.subquery
+        self._remembers = apply.pure or not apply.per_row
+        self.results: dict[tuple[Any, ...], Any] = {}
+        self._last: Row | None = None
+        self._last_value: Any = None
+        self._ahead: ReadAhead | None = apply.subquery.correlated.read_ahead() if apply.per_row else None
+        self._batch: list[Row] = []
+        self._coming: list[Row] = []
+        self._places: dict[int, int] = {}
+        """By its id(), the place of each ticket among those that are coming."""
+        self._turn = 0
+
+    def expect(self, batch: list[Row]) -> None:
+        """The tickets at the ends of these rows are the next ones."""
+        self._batch = batch
+
+    def value(self, ticket: Row, run: Run, shared: bool) -> Any:
+        """The subquery's value for a ticket. See `LazyColumn.shared`."""
+        if ticket is not self._last or not (shared or self._remembers):
+            subquery = self._subquery
+            key = subquery.identity(ticket, run)
+            found = self.results.get(key, _UNKNOWN)
+            if found is _UNKNOWN:
+                found = wait_here(self._result(ticket, run))
+                if self._remembers and len(self.results) < REMEMBERED_MAX:
+                    self.results[key] = found
+            self._last_value = subquery.value(found, ticket, run)
+            self._last = ticket
+        return self._last_value
+
+    async def _result(self, ticket: Row, run: Run) -> Any:
+        outer = run.outer
+        # A lateral join below may be amid one of its rows, and needs the same columns again.
+        before = {column: outer[column] for column in self._apply.outer if column in outer}
+        try:
+            run.ahead = None
+            if self._ahead is not None and (place := self._place(ticket, run)) is not None:
+                await self._ahead.prepare(self._coming, place, run)
+            self._subquery.correlated.enter(ticket, run)
+            return await self._subquery.result(run)
+        finally:
+            outer.update(before)
+
+    def _place(self, ticket: Row, run: Run) -> int | None:
+        """The place of a ticket among those that are coming. None: it comes out of turn, as behind a sort."""
+        if self._batch:
+            self._sort_out(run)
+        place = self._places.get(id(ticket), -1)
+        if place < self._turn:
+            return None
+        self._turn = place + 1
+        return place
+
+    def _sort_out(self, run: Run) -> None:
+        """Find the tickets of the last batch for which the subquery may have to run."""
+        coming: dict[Any, Row] = {}
+        for row in each(self._batch):
+            ticket: Row = row[-1]
+            key = self._subquery.identity(ticket, run)
+            if key not in self.results and self._is_reached(row, run):
+                coming.setdefault(key if self._remembers else id(ticket), ticket)
+        self._batch, self._coming, self._turn = [], list(coming.values()), 0
+        self._places = {id(ticket): place for place, ticket in enumerate(self._coming)}
+
+    def _is_reached(self, row: Row, run: Run) -> bool:
+        reached = self._apply.reached
+        try:
+            return reached is None or bool(reached(row, run))
+        except QueryError:  # the expression raises it, if it gets so far
+            return False
 
 
 def _may_equal(one: Row, other: Row) -> bool:

@@ -20,6 +20,7 @@ from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.operators import Operator
 from shardforge.sql.execute.row_reader import TABLE_OID
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, strategy_of, without_relabel
+from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.nodes import VirtualTableScan
 from shardforge.sql.types.values import Array
 
@@ -46,6 +47,7 @@ class VirtualScan(Operator):
         self._given: list[tuple[ColumnId, Function, bool]] = [
             (column, compile_expression(value, {}), is_pattern)
             for column, value, is_pattern in self._equalities(node.asked)
+            if may_run_early(value)
         ]
         self.selective = bool(self._given)
 

@@ -110,17 +110,8 @@ class Compiler:
             case nodes.Apply():
                 source, before = self.compile(node.input), len(self._made)
                 subquery = self.compile(node.plan)
-                return apply.Apply(
-                    node.columns,
-                    source,
-                    subquery,
-                    node.kind,
-                    node.test,
-                    node.outer,
-                    node.lazy,
-                    node.element_type,
-                    self.has_effects(before),
-                )
+                kind = apply.LazyApply if node.lazy else apply.Apply
+                return kind(node, source, subquery, self.has_effects(before))
             case nodes.LockRows():
                 return locking.LockRows(self.compile(node.input), node.keys, node.tables, node.strength, node.policy)
             case nodes.Limit(input=inner, limit=limit, offset=offset, ties=ties):

@@ -211,6 +211,7 @@ class Run:
         "seen",
         "seen_max",
         "stops",
+        "subqueries",
         "transaction",
         "written",
     )
@@ -225,6 +226,8 @@ class Run:
         self.outer: dict[ColumnId, Any] = {}
         self.transaction = transaction
         self.memo: dict[Any, Any] = {}
+        self.subqueries: dict[Any, Any] = {}
+        """As `memo`, for the results of subqueries. These outlast a step of a recursion."""
         self.ctes: dict[int, Iterable[list[Row]]] = {}
         """Rows that stand in for those of a WITH query: the working table of a recursive one."""
         self.ahead: Any = None

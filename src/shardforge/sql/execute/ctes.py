@@ -66,6 +66,7 @@ class With(Operator):
             run.ctes.pop(cte.name, None)
         for operator in self._inner:  # what they remember is of the CTEs as they were for another outer row
             run.memo.pop(operator, None)
+            run.subqueries.pop(operator, None)
         return self._body.open(run)
 
 

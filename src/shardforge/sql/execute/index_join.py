@@ -9,7 +9,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
-from shardforge.sql.execute.expressions import compile_optional, layout_of
+from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators import Operator, goal_of_left
 from shardforge.sql.execute.pairs import pairs, present
 from shardforge.sql.execute.rows import has_effects
@@ -34,7 +34,7 @@ class IndexJoin(Operator):
         super().__init__(columns)
         self.left = left
         self.right = right
-        self.test = compile_optional(condition, layout_of(left.columns + right.columns))
+        self.test = None if condition is None else compile_condition(condition, layout_of(left.columns + right.columns))
         self.right_nulls: Row = (None,) * len(right.columns)
         self.keeps_alone = kind in ("left", "anti")
         """Whether a left row without a partner is given out."""

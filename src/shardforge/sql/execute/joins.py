@@ -18,7 +18,7 @@ from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Pace, Rationed, Staged, chunks, one_batch
-from shardforge.sql.execute.expressions import compile_optional, layout_of
+from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators import Operator, goal_of_left
 from shardforge.sql.execute.rows import has_effects, join_keys_function
 from shardforge.sql.execute.scans import Correlated
@@ -40,7 +40,7 @@ Pairing = Callable[[Row, Sequence[Row], Any], list[Row]]
 
 def matching(condition: Expression | None, layout: dict[ColumnId, int]) -> Pairing:
     """(left row, right rows, ctx) -> the right rows that satisfy the condition, each joined to the left row."""
-    test = compile_optional(condition, layout)
+    test = None if condition is None else compile_condition(condition, layout)
     if test is None:
         return lambda left, rights, ctx: [left + right for part in parts(rights) for right in part]
     return lambda left, rights, ctx: [

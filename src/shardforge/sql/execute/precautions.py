@@ -8,6 +8,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.rows import acts
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.lazy import LazyColumn
 
 
 class Precautions(NamedTuple):
@@ -71,8 +72,13 @@ def _of_change(change: nodes.Modification, *, locks: bool) -> tuple[bool, bool]:
     else:
         undoes = acts(change.source)  # functions of the condition run before the rows are locked
     subqueries = [node for plan in late if plan is not None for node in nodes.all_below(plan)]
-    hides = bool(subqueries) or any(
-        isinstance(call, tree.Call) and call.volatile == "s" and call.proc >= FIRST_USER_OID
-        for call in walk.nodes(change.statement)
+    lazy = isinstance(change, nodes.Update) and walk.has(change.statement.assignments, LazyColumn)
+    hides = (
+        bool(subqueries)
+        or lazy
+        or any(
+            isinstance(call, tree.Call) and call.volatile == "s" and call.proc >= FIRST_USER_OID
+            for call in walk.nodes(change.statement)
+        )
     )
     return hides, undoes or any(isinstance(node, nodes.LockRows) for node in subqueries)

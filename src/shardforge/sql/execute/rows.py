@@ -11,7 +11,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.context import Row
-from shardforge.sql.execute.expressions import Function, Layout, compile_expression
+from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression
 from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.paths.partitions import MayHold
@@ -56,7 +56,7 @@ def _is_constant(part: Expression) -> bool:
 
 
 def _is_about_outer_row(part: Expression, layout: Layout) -> bool:
-    """Whether it only compares columns of outer rows. A lazy column may hold an error, which waits for a row."""
+    """Whether it only compares columns of outer rows. The subquery of a lazy column waits for a row."""
     columns = walk.references(part)
     if not columns or not columns.isdisjoint(layout) or walk.has(part, LazyColumn):
         return False
@@ -68,12 +68,12 @@ def constant_test(condition: Expression | None, layout: Layout) -> Function | No
     constant = walk.conjunction(
         [part for part in walk.conjuncts(condition) if _is_constant(part) or _is_about_outer_row(part, layout)]
     )
-    return None if constant is None else compile_expression(constant, {})
+    return None if constant is None else compile_condition(constant, {})
 
 
 def filter_function(condition: Expression, layout: Layout) -> RowsFunction:
     """Rows -> those for which the condition is true."""
-    test = compile_expression(condition, layout)
+    test = compile_condition(condition, layout)
     return lambda rows, ctx: [row for part in parts(rows) for row in part if test(row, ctx)]
 
 

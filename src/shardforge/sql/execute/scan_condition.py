@@ -17,7 +17,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
-from shardforge.sql.execute.expressions import Function, compile_expression, compile_optional, layout_of
+from shardforge.sql.execute.expressions import Function, compile_condition, compile_expression, layout_of
 from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import may_wait
@@ -110,7 +110,7 @@ class ScanCondition:
     def __init__(self, scan: TableScan) -> None:
         self.reader = RowReader(scan.table, scan.attnums, scan.carried if isinstance(scan, CarryingScan) else ())
         layout = layout_of(scan.columns)
-        self._whole = compile_optional(scan.condition, layout)
+        self._whole = None if scan.condition is None else compile_condition(scan.condition, layout)
         self._late = self._whole
         """The part of the condition that is evaluated on the rows of `reader`."""
         self._tests: list[_Test] = []
@@ -138,9 +138,9 @@ class ScanCondition:
         columns = tuple([column for column in scan.columns if column in named])
         if len(scan.columns) - len(columns) >= _SPARED_MIN:
             reader = RowReader(scan.table, [attnums[column] for column in columns])
-            self._early = reader, compile_expression(rest, layout_of(columns))
+            self._early = reader, compile_condition(rest, layout_of(columns))
         else:
-            self._late = compile_expression(rest, layout) if self._tests else self._whole
+            self._late = compile_condition(rest, layout) if self._tests else self._whole
 
     def _narrowed(self, pairs: Pairs, ctx: Any) -> Pairs:
         """The stored rows that pass the tests, and the part of the condition that has its own decoding."""

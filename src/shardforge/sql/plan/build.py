@@ -19,14 +19,16 @@ from shardforge.sql.plan.given import returning_plan, tests_plan, with_conflict
 from shardforge.sql.plan.groups import plan_aggregate, plan_distinct, through
 from shardforge.sql.plan.joins.search import plan_join
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of, free_columns
+from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of, free_columns, is_pure
 from shardforge.sql.plan.materialize import keep_independent_parts
 from shardforge.sql.plan.nested_sets import one_set_deep
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.partitions import is_empty
 from shardforge.sql.plan.paths.scans import read_table
 from shardforge.sql.plan.rules import Scope, apply_rules
-from shardforge.sql.plan.rules.subqueries import extract_from
+from shardforge.sql.plan.rules.inlining import inline_with
+from shardforge.sql.plan.rules.outputs import source_without_outputs
+from shardforge.sql.plan.rules.subqueries import extract_from_assignments
 from shardforge.sql.plan.sorts import plan_limit, plan_sort
 from shardforge.sql.plan.steps import with_columns
 from shardforge.sql.plan.unions import merged_parts
@@ -51,7 +53,7 @@ class Builder:
         self.estimates = Estimates(catalog)
         self.changes = changes
         self._catalog, self._off = catalog, off
-        self._scope = Scope(statement, self.ids)
+        self._scope = Scope(statement, self.ids, catalog)
         self._ctes: dict[int, tuple[str, tuple[ColumnId, ...], float]] = {}
         """The label, the columns and the rows of each WITH query."""
         self._built: dict[tuple[int, float], tuple[Relation, Node]] = {}
@@ -103,7 +105,7 @@ class Builder:
             case logical.Apply(input=inner, column=column):
                 keys = tuple(takewhile(lambda key: column not in walk.references(key), want.order))
                 below = self._asked(inner, want, keys)
-                return self._apply(below, column, relation.subquery, lazy=relation.lazy)
+                return self._apply(below, relation)
             case logical.Parameter():
                 return self._parameter(relation, want)
             case tree.LockRows():
@@ -178,7 +180,8 @@ class Builder:
         }
         return steps.projected(self._asked(project.input, want, through(want, steady)), project.outputs)
 
-    def _apply(self, below: Node, column: ColumnId, subquery: tree.Subquery, *, lazy: bool) -> Node:
+    def _apply(self, below: Node, apply: logical.Apply) -> Node:
+        subquery = apply.subquery
         root, exists = subquery.query.root, subquery.kind == "exists"
         outputs = () if exists else tuple(output.column for output in subquery.query.outputs)
         if exists and isinstance(root, tree.Project):
@@ -192,20 +195,22 @@ class Builder:
         else:
             figures |= {"startup": figures["startup"] + once, "cost": figures["cost"] + once}
         return nodes.Apply(
-            columns=(*below.columns, column),
+            columns=(*below.columns, apply.column),
             input=below,
             plan=inner,
             kind=subquery.kind,
             test=subquery.test,
             outer=tuple(sorted(outer)),
-            lazy=lazy,
+            lazy=apply.lazy,
+            reached=apply.reached,
+            pure=is_pure(subquery.query),
             element_type=subquery.query.outputs[0].type if subquery.kind == "array" else 0,
             **figures,
         )
 
     def _parameter(self, parameter: logical.Parameter, want: Want) -> Node:
         one = nodes.ValuesScan(columns=(), rows=1.0, lists=((),))
-        value = self._apply(one, parameter.column, parameter.subquery, lazy=True)
+        value = self._apply(one, logical.Apply(None, parameter.column, parameter.subquery, lazy=True))
         below = self.build(parameter.input, want)
         figures = steps.streaming(below) | {"startup": below.startup + value.cost, "cost": below.cost + value.cost}
         return nodes.Parameter(columns=below.columns, input=below, value=value, **figures)
@@ -318,12 +323,22 @@ class Builder:
         """The plan of a relation as the binder made it."""
         return self.build(self.rewritten(relation))
 
+    def _prepared(self, bound: tree.Insert | tree.Update | tree.Delete) -> tree.Insert | tree.Update | tree.Delete:
+        """A change after the rules that reach from its source into its other parts."""
+        if isinstance(bound, tree.Insert):
+            return bound
+        if "inline_with" not in self._off:
+            bound = replace(bound, source=inline_with(bound.source, self._scope.statement))
+        source, outputs = source_without_outputs(bound)
+        if isinstance(bound, tree.Delete):
+            return replace(bound, source=source)
+        assignments = logical.substitute(bound.assignments, outputs) if outputs else bound.assignments
+        return extract_from_assignments(replace(bound, source=source, assignments=assignments), self.ids)
+
     def statement(self, bound: tree.Insert | tree.Update | tree.Delete) -> nodes.Modification:
         """The plan of a change."""
         columns = tuple(output.column for output in bound.returning or ())
-        if isinstance(bound, tree.Update):
-            assignments, source_tree = extract_from(bound.assignments, bound.source, self.ids)
-            bound = replace(bound, assignments=assignments, source=source_tree)
+        bound = self._prepared(bound)
         source = self.root(bound.source)
         # What follows the source may read the WITH queries above it.
         returning, given = returning_plan(self, bound)

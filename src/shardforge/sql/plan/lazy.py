@@ -1,16 +1,105 @@
-"""Columns whose computation may turn out to be unnecessary."""
+"""Values that are computed only when an expression gets to them, and the parts of an expression that it may skip."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
 
-from shardforge.sql.bind import tree
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.types import oids
+
+Guards: TypeAlias = tuple[Expression, ...]
+"""Conditions that hold whenever a part of an expression is evaluated. A part that is always evaluated has none."""
+
+UNTOLD: Final = tree.Const(True, oids.BOOL)
+"""The guard of a part that may be skipped for a reason that no condition tells."""
+_GUARDS_MAX: Final = 8
+"""Only the innermost guards are kept, because a CASE may have thousands of branches."""
 
 
 @dataclass(frozen=True, slots=True)
 class LazyColumn:
-    """A column made from a subquery inside CASE, COALESCE, AND or OR: a `Failure` in it is raised when it is used."""
+    """The value of a subquery that runs when this is evaluated. `ref` is the column of its lazy `Apply`."""
 
     ref: tree.ColumnRef
     type: int
     typmod: int = -1
+    calls: tuple[tree.Call, ...] = ()
+    """The volatile functions that it calls, without arguments. They make the expression around it volatile."""
+    repeatable: bool = True
+    """Whether nobody can tell if it has run, but by the time and by its errors."""
+    shared: bool = False
+    """Whether it stands in several expressions of a row, for which it runs only once."""
+
+
+def is_delicate(value: Any) -> bool:
+    """Whether it matters how often, and for which rows, it is evaluated: it may be slow, or have side effects."""
+    return any(
+        isinstance(node, LazyColumn)
+        or (isinstance(node, tree.Call) and (node.proc >= FIRST_USER_OID or node.volatile == "v"))
+        for node in walk.nodes(value)
+    )
+
+
+def may_run_early(value: Any) -> bool:
+    """Whether its subqueries may run before a row gets to them, to narrow what is read."""
+    return all(node.repeatable for node in walk.nodes(value) if isinstance(node, LazyColumn))
+
+
+def leaves(value: Any, guards: Guards = ()) -> Iterator[tuple[Any, Guards]]:
+    """The columns and subqueries of expressions, in the order of evaluation. Subqueries are not entered."""
+    yield_point()
+    if isinstance(value, tree.ColumnRef | LazyColumn):
+        yield value, guards
+    elif isinstance(value, tree.Subquery):
+        yield from leaves(value.test, guards)
+        yield value, guards
+    else:
+        for part, own in _parts(value):
+            yield from leaves(part, (*guards, *own)[-_GUARDS_MAX:])
+
+
+def _parts(value: Any) -> Iterator[tuple[Any, Guards]]:
+    """What is right below a node, each part with the guards that the node gives it."""
+    match value:
+        case tree.Const():
+            pass
+        case tuple():
+            yield from ((item, ()) for item in value)
+        case tree.Case(whens=whens, otherwise=otherwise, subject=subject):
+            yield subject, ()
+            failed: Guards = ()
+            for when, then in whens:
+                yield from ((when, failed), (then, (*failed, when)))
+                failed = (*failed, tree.BooleanTest(when, "true", negated=True))[-_GUARDS_MAX:]
+            yield otherwise, failed
+        case tree.Coalesce(args=args) | tree.BoolOp(args=args):
+            undecided: Guards = ()
+            for arg in args:
+                yield arg, undecided
+                undecided = (*undecided, _goes_on(value, arg))[-_GUARDS_MAX:]
+        case tree.RowCompare(left=left, right=right):
+            yield from (((left[0], right[0]), ()), ((left[1:], right[1:]), (UNTOLD,)))
+        case tree.Call(proc=proc, strict=False, args=args) if proc >= FIRST_USER_OID:
+            yield args, (UNTOLD,)  # a body of one expression computes only the arguments that it needs
+        case tree.AggregateCall(filter=wanted) | tree.WindowCall(filter=wanted) if wanted is not None:
+            yield wanted, ()
+            yield from ((field, (wanted,)) for field in _fields(value) if field is not wanted)
+        case _ if isinstance(value, (*walk.EXPRESSIONS, tree.Frame)):
+            yield _fields(value), ()
+
+
+def _goes_on(node: tree.Coalesce | tree.BoolOp, arg: Expression) -> Expression:
+    """The condition under which the argument after this one is evaluated."""
+    if isinstance(node, tree.Coalesce):
+        return tree.NullTest(arg, negated=False)
+    return tree.BooleanTest(arg, "true" if node.op == "or" else "false", negated=True)
+
+
+def _fields(node: Any) -> tuple[Any, ...]:
+    values = (getattr(node, name) for name in walk.field_names(type(node)) or ())
+    return tuple(value for value in values if isinstance(value, (tuple, LazyColumn, *walk.EXPRESSIONS)))

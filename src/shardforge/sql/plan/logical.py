@@ -19,18 +19,20 @@ Relation = Any
 class Apply:
     """The input's rows with one column more: the value of a subquery for each of them.
 
-    `lazy`: the value may not be needed, so that an error in the subquery is kept until it is.
+    If it is `lazy`, the column only holds what the subquery takes from the row, and a `LazyColumn` runs it. No row that
+    fails `reached` gets that far, so nothing is read ahead for it.
     """
 
     input: Relation
     column: ColumnId
     subquery: tree.Subquery
     lazy: bool
+    reached: Expression | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """The input's rows. The subquery is run before them, and its value is an outer column for all of the input."""
+    """The input's rows. The subquery's lazy column is an outer column for all of the input."""
 
     input: Relation
     column: ColumnId
@@ -178,6 +180,28 @@ def is_repeatable(value: Any) -> bool:
     return not walk.is_volatile(value) and not walk.has(value, tree.LockRows, tree.Insert, tree.Update, tree.Delete)
 
 
+def is_pure(value: Any) -> bool:
+    """Whether it calls nothing volatile, and neither locks nor changes rows. It may call functions that return sets."""
+    return not effects_of(value)
+
+
+def effects_of(value: Any) -> list[Any]:
+    """The volatile calls, the locks and the changes under `value`."""
+    return [
+        node
+        for node in walk.nodes(value)
+        if (isinstance(node, tree.Call) and node.volatile == "v")
+        or isinstance(node, tree.LockRows | tree.Insert | tree.Update | tree.Delete)
+    ]
+
+
+def is_computed(value: Expression) -> bool:
+    """Whether an output is more than a column, a constant or a parameter, so that it takes time and may fail."""
+    while isinstance(value, tree.Relabel):
+        value = value.arg
+    return not isinstance(value, tree.ColumnRef | tree.Const | tree.Param)
+
+
 def rejects_null(condition: Expression, columns: set[ColumnId]) -> bool:
     """Whether the condition cannot be true when all of `columns` are NULL."""
     match condition:
@@ -186,27 +210,27 @@ def rejects_null(condition: Expression, columns: set[ColumnId]) -> bool:
         case tree.BoolOp(op="or", args=args):
             return all(rejects_null(arg, columns) for arg in args)
         case tree.BoolOp(op="not", args=(arg,)):
-            return _null_with(arg, columns)
+            return is_null_with(arg, columns)
         case tree.NullTest(arg=arg, negated=True, row=False):
-            return _null_with(arg, columns)
+            return is_null_with(arg, columns)
         case tree.BooleanTest(arg=arg, test="true" | "false", negated=False):
-            return _null_with(arg, columns)
-    return _null_with(condition, columns)
+            return is_null_with(arg, columns)
+    return is_null_with(condition, columns)
 
 
-def _null_with(expression: Expression, columns: set[ColumnId]) -> bool:
+def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
     """Whether the expression is NULL when all of `columns` are."""
     match expression:
         case tree.ColumnRef(column=column):
             return column in columns
         case tree.Call(strict=True, args=args, retset=False):
-            return any(_null_with(arg, columns) for arg in args)
+            return any(is_null_with(arg, columns) for arg in args)
         case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg):
-            return _null_with(arg, columns)
+            return is_null_with(arg, columns)
         case tree.ScalarArrayOp(left=left, array=tree.ArrayExpr(elements=elements)) if elements:
-            return _null_with(left, columns)
+            return is_null_with(left, columns)
         case tree.BoolOp(op="not", args=(arg,)):
-            return _null_with(arg, columns)
+            return is_null_with(arg, columns)
     return False
 
 

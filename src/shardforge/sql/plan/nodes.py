@@ -197,7 +197,10 @@ class ProjectSet(Node):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Apply(Node):
-    """A column more: a subquery's value for each row. `outer` are the columns that the subquery takes."""
+    """A column more: a subquery's value for each row. `outer` are the columns that the subquery takes.
+
+    See `logical.Apply` for `lazy` and `reached`. `pure`: its result for the same outer values may be used again.
+    """
 
     input: Node
     plan: Node
@@ -205,12 +208,14 @@ class Apply(Node):
     test: Expression | None
     outer: tuple[ColumnId, ...]
     lazy: bool
+    reached: Expression | None
+    pure: bool
     element_type: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parameter(Node):
-    """The input's rows. Before them, the one row of `value` is computed: its column is an outer one for the input."""
+    """The input's rows. `value` is a lazy Apply over one row, whose column is an outer one for the input."""
 
     input: Node
     value: Node

@@ -10,7 +10,6 @@ from dataclasses import replace
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import columns_of
 
 
@@ -20,11 +19,7 @@ def postponed(sort: tree.Sort) -> tuple[tree.Sort, tuple[tuple[ColumnId, Express
     if not isinstance(project, tree.Project):
         return None
     keys = walk.references(sort.keys)
-    late = {
-        column: value
-        for column, value in project.outputs
-        if column not in keys and walk.is_volatile(value) and not walk.has(value, LazyColumn)
-    }
+    late = {column: value for column, value in project.outputs if column not in keys and walk.is_volatile(value)}
     if not late:
         return None
     early = {column: value for column, value in project.outputs if column not in late}

@@ -119,7 +119,7 @@ async def _choices() -> None:
             scan = Scan(session, f"SELECT id FROM t WHERE {condition}")
             assert scan.node.condition is not None, condition
             assert not scan.remote_filter(), condition
-        first = Scan(session, "SELECT id FROM t WHERE a = 1 AND s ~ 'x' AND d IS NULL").remote_filter()
+        first = Scan(session, "SELECT id FROM t WHERE a = 1 AND s ~ 'x' AND a <> 2").remote_filter()
         assert first == Scan(session, "SELECT id FROM t WHERE a = 1").remote_filter(), "up to what cannot be"
         given = Scan(session, "SELECT id FROM t WHERE a = $1 AND s = $2", (5, "x")).remote_filter()
         assert given == Scan(session, "SELECT id FROM t WHERE a = 5 AND s = 'x'").remote_filter()

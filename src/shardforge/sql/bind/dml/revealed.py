@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from shardforge.sql.bind.dml.view_columns import select_of, written_below
-from shardforge.sql.bind.dml.view_targets import through_views
+from shardforge.sql.bind.dml.view_targets import ViewCondition, shown_rows, through_views
 from shardforge.sql.bind.partitions import table_item
 from shardforge.sql.bind.query.from_clause import lookup_relation, open_view
 from shardforge.sql.bind.query.from_items import RangeItem
 from shardforge.sql.bind.row_security import as_reader_of, visible_rows
 from shardforge.sql.bind.scope import NO_RIGHT, Node, RangeColumn, Scope, Visible
-from shardforge.sql.bind.tree import Expression, Filter, Relation
+from shardforge.sql.bind.tree import Relation
 from shardforge.sql.catalog.descriptors import View
 
 BELOW: Final = "*BELOW*"
@@ -57,14 +57,11 @@ class _Filtered(RangeItem):
 
     __slots__ = ("_conditions", "_item")
 
-    def __init__(self, item: RangeItem, conditions: Sequence[Expression]) -> None:
+    def __init__(self, item: RangeItem, conditions: Sequence[ViewCondition]) -> None:
         super().__init__(item.alias)
         self._item = item
         self._conditions = conditions
 
     def build(self) -> Relation:
         """See `RangeItem`."""
-        relation = self._item.build()
-        for condition in self._conditions:
-            relation = Filter(relation, condition)
-        return relation
+        return shown_rows(self._item.build(), self._conditions)

@@ -13,7 +13,7 @@ from shardforge.sql.bind.dml.returning import bind_returning, open_target
 from shardforge.sql.bind.dml.revealed import revealed
 from shardforge.sql.bind.dml.set_clause import bind_set_clause
 from shardforge.sql.bind.dml.view_columns import select_of
-from shardforge.sql.bind.dml.view_targets import ChangeTarget
+from shardforge.sql.bind.dml.view_targets import ChangeTarget, ViewCondition, shown_rows
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.inheritance import has_children, whole_table
 from shardforge.sql.bind.partitions import table_item
@@ -38,7 +38,7 @@ _COMMANDS: Final = {"UPDATE": "w", "DELETE": "d"}
 
 def _open(
     scope: Scope, node: Node, verb: str, *, reads: bool
-) -> tuple[ChangeTarget, RangeItem, Visible, list[Expression]]:
+) -> tuple[ChangeTarget, RangeItem, Visible, list[ViewCondition]]:
     """(the target, its rows in FROM, how the statement sees them, what views ask of them).
 
     `reads`: whether the statement looks at columns, and so takes the right to SELECT them.
@@ -100,11 +100,9 @@ def _where(scope: Scope, node: Node) -> Expression | None:
     return coerce_boolean(scope, bind_in(scope, condition, "where"), "WHERE", location_of(condition))
 
 
-def _built(source: RangeItem, conditions: list[Expression], where: Expression | None) -> Relation:
-    relation = source.build()
-    for condition in [*conditions, *([] if where is None else [where])]:
-        relation = Filter(relation, condition)
-    return relation
+def _built(source: RangeItem, conditions: list[ViewCondition], where: Expression | None) -> Relation:
+    relation = shown_rows(source.build(), conditions)
+    return relation if where is None else Filter(relation, where)
 
 
 def bind_update(scope: Scope, node: Node) -> Update:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -28,11 +28,25 @@ from shardforge.sql.bind.dml.view_columns import (
 )
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import NO_RIGHT, RangeColumn, Scope, Visible
-from shardforge.sql.bind.tree import Expression, RowTest
+from shardforge.sql.bind.tree import AllowedRows, Expression, Filter, Relation, RowTest
 from shardforge.sql.catalog.descriptors import Column, Table, View
 
 NOT_STORED: Final = 0
 """The id, among a view's columns, of those that are no column of the table."""
+
+
+class ViewCondition(NamedTuple):
+    """The WHERE of a view. Behind a `barrier`, no function may see a row that fails it."""
+
+    condition: Expression
+    barrier: bool
+
+
+def shown_rows(relation: Relation, conditions: Sequence[ViewCondition]) -> Relation:
+    """The rows of a relation that pass the conditions of views."""
+    for condition, barrier in conditions:
+        relation = AllowedRows(Filter(relation, condition)) if barrier else Filter(relation, condition)
+    return relation
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,13 +112,13 @@ class ChangeTarget:
             row, _ = _through(scope, view, row)
         return row
 
-    def conditions(self, scope: Scope, row: Visible) -> list[Expression]:
-        """The WHERE conditions of the views."""
+    def conditions(self, scope: Scope, row: Visible) -> list[ViewCondition]:
+        """The WHERE conditions of the views, the innermost first."""
         found = []
         for view in self.views:
             row, condition = _through(scope, view, row)
             if condition is not None:
-                found.append(condition)
+                found.append(ViewCondition(condition, view.has_option("security_barrier")))
         return found
 
     def check_options(self, scope: Scope, row: Visible) -> tuple[RowTest, ...]:

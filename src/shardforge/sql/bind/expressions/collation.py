@@ -250,7 +250,8 @@ def _arguments(value: Any) -> Iterator[Expression]:
         yield from value.args
         return
     for name in field_names(type(value)) or ():
-        yield from _within(getattr(value, name))
+        if name != "subject":  # the conditions of its CASE have it too
+            yield from _within(getattr(value, name))
 
 
 def _within(value: Any) -> Iterator[Expression]:

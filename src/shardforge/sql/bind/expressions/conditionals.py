@@ -16,7 +16,9 @@ from shardforge.sql.bind.expressions.casts import (
 from shardforge.sql.bind.expressions.operators import make_operator
 from shardforge.sql.bind.query.sorting import require_order
 from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.tree import Case, Coalesce, Const, Expression, MinMax
+from shardforge.sql.bind.tree import Call, Case, Coalesce, Const, Expression, MinMax
+from shardforge.sql.bind.walk import nodes
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.types import oids
 
 SRF_HINT = "You might be able to move the set-returning function into a LATERAL FROM item."
@@ -64,7 +66,9 @@ def _bind_case(scope: Scope, node: Node) -> Expression:
         if isinstance(otherwise, Const) and otherwise.value is None:
             otherwise = None  # ELSE NULL says nothing
     typmod = common_typmod(parts, target)
-    return Case(whens, otherwise, target, typmod)
+    calls = (part for part in nodes(subject) if isinstance(part, Call))
+    once = any(call.volatile == "v" or call.proc >= FIRST_USER_OID for call in calls)
+    return Case(whens, otherwise, target, typmod, subject if once else None)
 
 
 def _common_arguments(scope: Scope, node: Node, construct: str) -> tuple[tuple[Expression, ...], int, int]:

@@ -243,6 +243,7 @@ def open_view(scope: Scope, view: View, alias: str) -> SubqueryItem:
         RangeColumn(c.name, o.type, o.typmod, item, view.id, c.id, o.column)
         for c, o in zip(columns, query.outputs, strict=False)
     ]
+    item.barrier = view.has_option("security_barrier")
     item.relation_id = view.id
     item.relation_name = view.name
     item.row_type = view.type_oid

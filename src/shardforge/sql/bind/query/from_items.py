@@ -173,15 +173,16 @@ class VirtualItem(RangeItem):
 class SubqueryItem(RangeItem):
     """A subquery or view: its columns are the query's outputs, under their own ids."""
 
-    __slots__ = ("query",)
+    __slots__ = ("barrier", "query")
 
     def __init__(self, shared: Shared, query: Query, alias: str | None) -> None:
         super().__init__(alias)
         self.query = query
+        self.barrier = False
         self.columns = [RangeColumn(o.name, o.type, o.typmod, self, o.table, o.attnum, o.column) for o in query.outputs]
 
     def build(self) -> Relation:
-        return self._marked(self.query.root)
+        return self._marked(AllowedRows(self.query.root) if self.barrier else self.query.root)
 
 
 class CteItem(RangeItem):

@@ -256,6 +256,8 @@ class Case:
     otherwise: Expression | None
     type: int
     typmod: int = -1
+    subject: Expression | None = None
+    """What every condition of the simple form begins with, where it matters that this is evaluated only once."""
 
 
 @dataclass(frozen=True, slots=True)

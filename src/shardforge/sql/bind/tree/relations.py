@@ -93,7 +93,7 @@ class Filter:
 
 @dataclass(frozen=True, slots=True)
 class AllowedRows:
-    """The rows that row security lets through. No function from above sees any others."""
+    """The rows that row security or a barrier view lets through. No function from above sees any others."""
 
     input: Relation
 

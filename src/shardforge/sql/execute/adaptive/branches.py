@@ -1,4 +1,4 @@
-"""Operators that compute one value before their rows: the guard between two plans, or a subquery's parameter."""
+"""Operators that compute one value before their rows: the guard between two plans, or the ticket of a subquery."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@
 enclosing query and is read from `ctx.outer`. `ctx` also has `params` and `eval` (the EvalContext): an `ExecContext`
 or a `Run`. NULL is None. Expressions are compiled once a plan; what is common (column, constant, parameter, strict
 function of one or two arguments) has a function of its own, because a call costs more than most expressions do.
-Subqueries are not here: the planner replaces them by columns.
+Subqueries are not here: the planner replaces them by columns. A lazy column asks its `Apply` for the value.
 
 Invariant: all arguments are evaluated before a strict function is skipped for a NULL, as in PostgreSQL; CASE, COALESCE,
 AND and OR evaluate only what they need.
@@ -27,21 +27,21 @@ from shardforge.sql.execute.expressions import (
     xml,
 )
 from shardforge.sql.execute.expressions.core import (
-    Failure,
     Function,
     Layout,
     compile_expression,
     compile_optional,
     layout_of,
 )
+from shardforge.sql.execute.expressions.logic import compile_condition
 
 __all__ = [
-    "Failure",
     "Function",
     "Layout",
     "array_assignment",
     "calls",
     "collation",
+    "compile_condition",
     "compile_expression",
     "compile_optional",
     "counterpart",

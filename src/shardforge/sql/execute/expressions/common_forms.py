@@ -69,6 +69,18 @@ def both(left: _Function, right: _Function) -> _Function:
     )
 
 
+def all_true(tests: list[_Function]) -> _Function:
+    """Whether each is true."""
+
+    def passes(row: Any, ctx: Any) -> bool:
+        for test in tests:  # noqa: SIM110 - a generator for each row would cost more than the tests
+            if not test(row, ctx):
+                return False
+        return True
+
+    return passes
+
+
 def either(left: _Function, right: _Function) -> _Function:
     """OR of two."""
     return lambda row, ctx: True if (a := left(row, ctx)) or (b := right(row, ctx)) else None if a is None else b

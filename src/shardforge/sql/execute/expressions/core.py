@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -29,13 +28,6 @@ def compiles(kind: type) -> Callable[[C], C]:
         return compiler
 
     return register
-
-
-@dataclass(frozen=True, slots=True)
-class Failure:
-    """The value of a subquery that failed where evaluating it may turn out to be unnecessary."""
-
-    error: QueryError
 
 
 def compile_expression(expression: Expression, layout: Layout) -> Function:
@@ -76,15 +68,9 @@ def _column(expression: tree.ColumnRef, layout: Layout) -> Function:
 
 @compiles(LazyColumn)
 def _lazy_column(expression: LazyColumn, layout: Layout) -> Function:
-    read = _column(expression.ref, layout)
-
-    def checked(row: Any, ctx: Any) -> Any:
-        value = read(row, ctx)
-        if type(value) is Failure:
-            raise value.error
-        return value
-
-    return checked
+    column, ticket = expression.ref.column, _column(expression.ref, layout)
+    shared = expression.shared
+    return lambda row, ctx: ctx.subqueries[column].value(ticket(row, ctx), ctx, shared)
 
 
 @compiles(tree.Placeholder)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
+from dataclasses import replace
+from typing import Any, Final
 
-from shardforge.sql.bind import tree
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.expressions import common_forms
 from shardforge.sql.execute.expressions.collation import key_function
 from shardforge.sql.execute.expressions.core import (
@@ -15,6 +17,16 @@ from shardforge.sql.execute.expressions.core import (
     compiles,
 )
 from shardforge.sql.types.registry import sort_key
+
+_SUBJECT: Final = ColumnId(-3)
+
+
+def compile_condition(condition: Expression, layout: Layout) -> Function:
+    """A condition that only has to tell whether it is true. Unlike AND as a value, it stops at a part that is NULL."""
+    tests = [compile_expression(part, layout) for part in walk.conjuncts(condition)]
+    if len(tests) == 1:
+        return tests[0]
+    return common_forms.all_true(tests)
 
 
 @compiles(tree.BoolOp)
@@ -90,6 +102,8 @@ def _boolean_test(expression: tree.BooleanTest, layout: Layout) -> Function:
 
 @compiles(tree.Case)
 def _case(expression: tree.Case, layout: Layout) -> Function:
+    if expression.subject is not None:
+        return _simple_case(expression, expression.subject, layout)
     whens = [(compile_expression(when, layout), compile_expression(then, layout)) for when, then in expression.whens]
     otherwise = compile_optional(expression.otherwise, layout)
 
@@ -100,6 +114,19 @@ def _case(expression: tree.Case, layout: Layout) -> Function:
         return None if otherwise is None else otherwise(row, ctx)
 
     return case
+
+
+def _simple_case(expression: tree.Case, subject: Expression, layout: Layout) -> Function:
+    """The subject is evaluated first, and the conditions find its value at the end of the row."""
+
+    def over_value(when: Expression) -> Any:
+        first = next((node for node in walk.nodes(when) if node == subject), None)  # none is left beside a NULL
+        return walk.replaced(when, {id(first): tree.ColumnRef(_SUBJECT, subject.type, subject.typmod)})
+
+    value = compile_expression(subject, layout)
+    whens = tuple((over_value(when), then) for when, then in expression.whens)
+    case = _case(replace(expression, whens=whens, subject=None), {**layout, _SUBJECT: -1})
+    return lambda row, ctx: case((*row, value(row, ctx)), ctx)
 
 
 @compiles(tree.Coalesce)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
+from itertools import takewhile
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
@@ -30,6 +31,7 @@ from shardforge.sql.execute.remote_filter.terms import (
     RemoteFilter,
     Term,
 )
+from shardforge.sql.plan.lazy import LazyColumn, leaves, may_run_early
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.valuecodec import fixed, variable
@@ -102,7 +104,7 @@ class _Terms:
     def add_conjunction(self, conditions: Sequence[Expression]) -> None:
         """Add the first of the conditions that are fit, the conjunction last; nothing when none is."""
         parts: list[Place] = []
-        for condition in conditions:
+        for condition in takewhile(_may_be_prepared, conditions):
             before = len(self.terms), len(self.attnums), len(self.types)
             try:
                 parts.append(self._term(condition, DEPTH_MAX - 1))
@@ -232,6 +234,14 @@ class _Terms:
                 _check(proc)
         left, right = self._all(expression.left, depth), self._all(expression.right, depth)
         return terms.Rows(expression.op, left, right, expression.procs)
+
+
+def _may_be_prepared(condition: Expression) -> bool:
+    """Whether its subqueries may run before any row is read, so that their values can be sent."""
+    if not walk.has(condition, LazyColumn):
+        return True
+    skippable = [leaf for leaf, guards in leaves(condition) if guards]
+    return may_run_early(condition) and not walk.has(skippable, LazyColumn)
 
 
 def _check(proc: int) -> None:

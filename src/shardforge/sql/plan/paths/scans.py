@@ -21,6 +21,7 @@ from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.comparisons import arms_of
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, decided, joined
@@ -92,7 +93,7 @@ def _is_indexed(places: Places, conditions: Sequence[Expression]) -> bool:
 def _optional(places: Places, condition: Expression) -> tuple[Expression, list[Expression]]:
     """`$1 IS NULL OR a = $1` as a guard, that no arm without a column is true, and the conditions under it."""
     arms = arms_of(condition)
-    fixed = [arm for arm in arms if places.is_known(arm)] if len(arms) > 1 else []
+    fixed = [arm for arm in arms if places.is_known(arm) and may_run_early(arm)] if len(arms) > 1 else []
     if not fixed or len(fixed) == len(arms):
         return FALSE, []
     guard = joined("and", (decided(tree.BooleanTest(arm, "true", negated=True)) for arm in fixed))

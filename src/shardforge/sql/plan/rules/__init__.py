@@ -10,12 +10,15 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from shardforge.sql.bind import tree
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.logical import ColumnIds, Relation
+from shardforge.sql.plan.rules.cheap_first import cheap_conditions_first
 from shardforge.sql.plan.rules.common_arms import factor_or
 from shardforge.sql.plan.rules.early_limits import limits_before_outer_joins
 from shardforge.sql.plan.rules.equalities import pass_on_equalities
 from shardforge.sql.plan.rules.inlining import inline_with
 from shardforge.sql.plan.rules.late_subqueries import limits_before_subqueries
+from shardforge.sql.plan.rules.outputs import compute_outputs_where_used
 from shardforge.sql.plan.rules.parameters import subqueries_as_parameters
 from shardforge.sql.plan.rules.projections import lift_projections
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
@@ -29,6 +32,7 @@ class Scope(NamedTuple):
 
     statement: tree.BoundStatement
     ids: ColumnIds
+    catalog: CatalogSnapshot
 
 
 class Rule(NamedTuple):
@@ -38,7 +42,7 @@ class Rule(NamedTuple):
     reason: str
     apply: Callable[[Relation, Scope], Relation]
     needed: bool = False
-    """Whether the executor depends on it."""
+    """Whether the executor depends on it, or it decides which expressions are evaluated at all."""
 
 
 RULES: Final = (
@@ -48,24 +52,30 @@ RULES: Final = (
         lambda relation, scope: inline_with(relation, scope.statement),
     ),
     Rule(
+        "outputs_where_used",
+        "An output of a view or subquery is computed where it is used, so that a CASE or LIMIT there guards it.",
+        lambda relation, _: compute_outputs_where_used(relation),
+        needed=True,
+    ),
+    Rule(
         "subqueries_as_joins",
         "EXISTS and IN become semi and anti joins, so that either side can drive the other.",
         lambda relation, scope: subqueries_as_joins(relation, scope.ids),
     ),
     Rule(
         "subqueries_as_columns",
-        "Any other subquery becomes a column, because an expression cannot run a plan.",
+        "Any other subquery becomes a column, so that it can read ahead for a batch of rows.",
         lambda relation, scope: subqueries_as_columns(relation, scope.ids),
         needed=True,
     ),
     Rule(
         "subqueries_as_parameters",
-        "A subquery in a condition that no row decides is run first, so that an index can be asked for its value.",
+        "A subquery in a condition that no row decides is a parameter, so that an index can be asked for its value.",
         lambda relation, _: subqueries_as_parameters(relation),
     ),
     Rule(
         "routines_first",
-        "Functions of users are computed below aggregates and windows, which cannot wait for them.",
+        "Functions of users and volatile ones are computed below aggregates and windows, once for each row.",
         lambda relation, scope: compute_routines_first(relation, scope.ids),
         needed=True,
     ),
@@ -101,13 +111,19 @@ RULES: Final = (
     ),
     Rule(
         "limit_before_subqueries",
-        "Subqueries of the select list are computed only for the rows that a LIMIT leaves.",
+        "The select list and its subqueries are computed only for the rows that a LIMIT leaves.",
         lambda relation, _: limits_before_subqueries(relation),
     ),
     Rule(
         "drop_columns",
         "Columns and subqueries that nobody looks at are not read, so that an index alone may answer.",
         lambda relation, _: without_unused_columns(relation),
+    ),
+    Rule(
+        "cheap_first",
+        "Cheap conditions are tested before costly ones, so that they guard them as in PostgreSQL.",
+        lambda relation, scope: cheap_conditions_first(relation, scope.catalog),
+        needed=True,
     ),
 )
 

@@ -1,20 +1,29 @@
-"""Subqueries in select lists are computed for the rows that a LIMIT leaves.
+"""A select list and its subqueries are computed for the rows that a LIMIT leaves.
 
     SELECT id, (SELECT ... WHERE x = a.id) AS s FROM a ORDER BY y LIMIT 20
 
-`s` is of no use to the sort. So the subquery's `Apply` goes above the LIMIT.
+`s` is of no use to the sort. So it goes above the LIMIT, with the subquery's `Apply`. What is volatile stays, because
+the rows that OFFSET skips have their side effects: `plan.postponing` puts it behind the sort.
 Source: PostgreSQL 15, make_sort_input_target (src/backend/optimizer/plan/planner.c).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Apply, Relation, columns_of, passing_on, substitute, with_inputs
+from shardforge.sql.plan.logical import (
+    Apply,
+    Relation,
+    columns_of,
+    is_computed,
+    is_pure,
+    passing_on,
+    substitute,
+    with_inputs,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,42 +35,35 @@ class _Late:
     outputs: tuple[tuple[ColumnId, Expression], ...]
 
 
-def _postponed(relation: Relation, keys: Sequence[Expression]) -> tuple[Relation, _Late] | None:
-    """The input of a sort without the subqueries that its keys do not use; None when it has no such."""
+def _postponed(relation: Relation, used: set[ColumnId]) -> tuple[Relation, _Late] | None:
+    """A select list without what can wait, as it is not `used` to sort or lock; None when it has no such part."""
     if not isinstance(relation, tree.Project):
         return None
     relation = _flat(relation)
-    if not isinstance(relation.input, Apply):
-        return None
-    made: set[ColumnId] = set()
+    late = {c: value for c, value in relation.outputs if c not in used and is_computed(value) and is_pure(value)}
     inner: Relation = relation.input
     applies: list[Apply] = []
     while isinstance(inner, Apply):
-        made.add(inner.column)
         applies.append(inner)
         inner = inner.input
-    used = walk.references(tuple(keys))
-    late = {
-        column: value
-        for column, value in relation.outputs
-        if column not in used and not walk.is_volatile(value) and not made.isdisjoint(walk.references(value))
-    }
+    made = {apply.column for apply in applies}
+    late |= {c: v for c, v in relation.outputs if c not in used and not is_computed(v) and walk.references(v) & made}
+    if not late:
+        return None
     early = {column: value for column, value in relation.outputs if column not in late}
     needed = walk.references(tuple(early.values()))
     later: list[Apply] = []
     for apply in applies:
-        if apply.column in needed or walk.is_volatile(apply.subquery):
-            needed |= walk.references(apply.subquery)
+        if apply.column in needed or not _may_wait(apply):
+            needed |= walk.references((apply.subquery, apply.reached))
         else:
             later.append(apply)
-    if not later:
-        return None
     below = inner
     moved = {apply.column for apply in later}
     for apply in reversed(applies):
         if apply.column not in moved:
             below = replace(apply, input=below)
-    wanted = walk.references((tuple(late.values()), tuple(apply.subquery for apply in later)))
+    wanted = walk.references((tuple(late.values()), tuple((apply.subquery, apply.reached) for apply in later)))
     for column in columns_of(below):
         if column in wanted:
             early.setdefault(column, tree.ColumnRef(column, 0))
@@ -69,11 +71,17 @@ def _postponed(relation: Relation, keys: Sequence[Expression]) -> tuple[Relation
     return lighter, _Late(tuple(reversed(later)), tuple(late.items()))
 
 
-def _with_late(relation: Relation, late: _Late) -> Relation:
-    outputs = dict(passing_on(columns_of(relation))) | dict(late.outputs)
+def _may_wait(relation: Relation) -> bool:
+    """Whether it makes one row of each row, and leaves no trace."""
+    if isinstance(relation, Apply):
+        return relation.lazy or is_pure(relation.subquery)
+    return isinstance(relation, tree.Project) and is_pure(relation.outputs)
+
+
+def _with_late(relation: Relation, late: _Late, columns: tuple[ColumnId, ...]) -> Relation:
     for apply in late.applies:
         relation = replace(apply, input=relation)
-    return tree.Project(relation, tuple(outputs.items()))
+    return tree.Project(relation, tuple((dict(passing_on(columns)) | dict(late.outputs)).items()))
 
 
 def limits_before_subqueries(relation: Relation) -> Relation:
@@ -83,16 +91,28 @@ def limits_before_subqueries(relation: Relation) -> Relation:
 
 
 def _limit(limit: tree.Limit) -> Relation:
-    """The first rows by an order that no subquery decides, and then the subqueries for these."""
-    above, sort = (limit.input, limit.input.input) if isinstance(limit.input, tree.Project) else (None, limit.input)
-    if not isinstance(sort, tree.Sort) or walk.is_volatile(above):
-        return limit
-    postponed = _postponed(sort.input, tuple(key.expression for key in sort.keys))
+    """The first rows, and then what can be computed for these alone."""
+    inner = limit.input
+    if _may_wait(inner):
+        lower = replace(limit, input=inner.input)
+        below = _limit(lower)
+        computes = isinstance(inner, Apply) or any(is_computed(value) for _, value in inner.outputs)
+        return replace(inner, input=below) if computes or below is not lower else limit
+    steps: list[Relation] = [limit]
+    used: set[ColumnId] = set()
+    if isinstance(inner, tree.LockRows):
+        steps.append(inner)
+        used, inner = {column for column, _ in inner.keys}, inner.input
+    if isinstance(inner, tree.Sort):
+        steps.append(inner)
+        used, inner = used | walk.references(inner.keys), inner.input
+    postponed = _postponed(inner, used)
     if postponed is None:
         return limit
     lighter, late = postponed
-    made = _with_late(replace(limit, input=replace(sort, input=lighter)), late)
-    return made if above is None else replace(above, input=made)
+    for step in reversed(steps):
+        lighter = replace(step, input=lighter)
+    return _with_late(lighter, late, columns_of(limit))
 
 
 def _flat(project: tree.Project) -> tree.Project:

@@ -1,8 +1,8 @@
-"""A subquery in a condition that takes nothing from the rows is run before them, and its value is a parameter.
+"""A subquery in a condition that takes nothing from the rows becomes a parameter, for which an index can be asked.
 
     SELECT * FROM t WHERE id = (SELECT max(id) FROM u)   ->   $0 = (SELECT ...); SELECT * FROM t WHERE id = $0
 
-An error in the subquery is kept until its value is used.
+It runs when its value is first used.
 """
 
 from __future__ import annotations
@@ -13,7 +13,16 @@ from typing import Any
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Apply, Parameter, Relation, defined, free_columns, with_inputs, with_query
+from shardforge.sql.plan.logical import (
+    Apply,
+    Parameter,
+    Relation,
+    defined,
+    free_columns,
+    is_repeatable,
+    with_inputs,
+    with_query,
+)
 
 
 def subqueries_as_parameters(relation: Relation) -> Relation:
@@ -39,7 +48,7 @@ def _query(root: Relation) -> Relation:
                 taken: list[Apply] = []
                 inner = _without(visit(inner), walk.references(condition), own, taken)
                 found.extend(taken)
-                return tree.Filter(inner, _lazily(condition, {apply.column for apply in taken}))
+                return tree.Filter(inner, _lazily(condition, {apply.column: apply.subquery for apply in taken}))
         return with_inputs(relation, visit)
 
     root = visit(root)
@@ -49,20 +58,27 @@ def _query(root: Relation) -> Relation:
 
 
 def _without(relation: Relation, used: set[ColumnId], own: set[ColumnId], taken: list[Apply]) -> Relation:
-    """The input of a condition without the subqueries that can be run first; these are `taken`."""
+    """The input of a condition without the subqueries that can be parameters; these are `taken`."""
     if not isinstance(relation, Apply):
         return relation
     subquery = relation.subquery
     if relation.column in used and subquery.test is None and own.isdisjoint(free_columns(subquery)):
         taken.append(relation)
         return _without(relation.input, used, own, taken)
-    return replace(relation, input=_without(relation.input, used - walk.references(subquery), own, taken))
+    inner = _without(relation.input, used - walk.references(subquery), own, taken)
+    reached = relation.reached
+    if not walk.references(reached).isdisjoint(apply.column for apply in taken):
+        reached = None  # it would run that parameter's subquery
+    return replace(relation, input=inner, reached=reached)
 
 
-def _lazily(condition: tree.Expression, columns: set[ColumnId]) -> tree.Expression:
+def _lazily(condition: tree.Expression, subqueries: dict[ColumnId, tree.Subquery]) -> tree.Expression:
+    """The condition over parameters. One is not volatile, whatever it calls: all rows see the same value."""
+
     def change(node: Any) -> Any:
-        if isinstance(node, tree.ColumnRef) and node.column in columns:
-            return LazyColumn(node, node.type, node.typmod)
-        return node if isinstance(node, LazyColumn) else None
+        ref = node.ref if isinstance(node, LazyColumn) else node
+        if isinstance(ref, tree.ColumnRef) and ref.column in subqueries:
+            return LazyColumn(ref, ref.type, ref.typmod, repeatable=is_repeatable(subqueries[ref.column]))
+        return None
 
-    return walk.transformed(condition, change) if columns else condition
+    return walk.transformed(condition, change) if subqueries else condition

@@ -83,7 +83,7 @@ def _may_move(project: tree.Project, *, nullable: bool) -> bool:
 
 
 def _is_costly(values: Mapping[ColumnId, Expression], users: object) -> bool:
-    """Whether the join itself uses an output that may hold the error of a subquery."""
+    """Whether the join itself uses an output that runs a subquery."""
     return any(walk.has(values[column], LazyColumn) for column in walk.references(users) & values.keys())
 
 

@@ -6,11 +6,14 @@
     anything else                                             ->  Apply below the node, and a column in its place
 
 NOT IN stays an Apply: a NULL among the values makes it NULL, which no join says.
+
+A subquery runs when its expression gets to it, so its Apply is lazy. It is run beforehand only where nobody can tell:
+every row gets to it, and it has no side effects whose number or order could show.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import replace
 from typing import Any
 
@@ -18,10 +21,19 @@ from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison
-from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Apply, ColumnIds, Relation, columns_of, free_columns, with_inputs
-
-_LAZY = (tree.Case, tree.Coalesce, tree.BoolOp)
+from shardforge.sql.plan.lazy import UNTOLD, Guards, LazyColumn, is_delicate, leaves
+from shardforge.sql.plan.logical import (
+    Apply,
+    ColumnIds,
+    Relation,
+    columns_of,
+    effects_of,
+    free_columns,
+    is_pure,
+    is_repeatable,
+    passing_on,
+    with_inputs,
+)
 
 
 def subqueries_as_joins(relation: Relation, ids: ColumnIds) -> Relation:
@@ -37,6 +49,23 @@ def subqueries_as_columns(relation: Relation, ids: ColumnIds) -> Relation:
 def extract_from(values: Any, relation: Relation, ids: ColumnIds) -> tuple[Any, Relation]:
     """Expressions over `relation`, and it, with what their subqueries need."""
     return _Extraction(ids, joins=True).over(values, relation)
+
+
+def extract_from_assignments(update: tree.Update, ids: ColumnIds) -> tree.Update:
+    """An UPDATE whose source has what the subqueries of SET need.
+
+    The source computes each lazy value that is pure, so that it reads ahead for it, and before any row has changed.
+    """
+    assignments, source = extract_from(update.assignments, update.source, ids)
+    early = {attnum: ids.take() for attnum, value in assignments if walk.has(value, LazyColumn) and is_pure(value)}
+    if early:
+        outputs = tuple((early[attnum], value) for attnum, value in assignments if attnum in early)
+        source = tree.Project(source, (*passing_on(columns_of(source)), *outputs))
+        assignments = tuple(
+            (attnum, tree.ColumnRef(early[attnum], value.type, value.typmod) if attnum in early else value)
+            for attnum, value in assignments
+        )
+    return replace(update, assignments=assignments, source=source)
 
 
 class _Extraction:
@@ -157,12 +186,12 @@ class _Extraction:
         return tree.Project(result, tuple((column, tree.ColumnRef(column, 0)) for column in before))
 
     def _beside(self, part: Expression, left: Relation, right: Relation) -> tuple[Expression, Relation, Relation]:
-        """An outer join's condition: its subqueries must be about one side alone."""
+        """An outer join's condition: its subqueries must be about one side alone. Only pairs of rows get to them."""
         used = _outer_of(part)
         if not used & set(columns_of(right)):
-            condition, left = self.over(part, left)
+            condition, left = self.over(part, left, (UNTOLD,))
         elif not used & set(columns_of(left)):
-            condition, right = self.over(part, right)
+            condition, right = self.over(part, right, (UNTOLD,))
         else:
             raise unsupported("a subquery over both sides of an outer join in its condition")
         return condition, left, right
@@ -218,28 +247,27 @@ class _Extraction:
 
     # ---- expressions -----------------------------------------------------------------------------
 
-    def over(self, values: Any, relation: Relation) -> tuple[Any, Relation]:
+    def over(self, values: Any, relation: Relation, guards: Guards = ()) -> tuple[Any, Relation]:
         """`values` with columns for their subqueries, and `relation` yielding those."""
+        if not walk.has(values, tree.Subquery):
+            return values, relation
+        uses: dict[Hashable, list[tuple[tree.Subquery, Guards]]] = {}
+        for leaf, own in leaves(values, guards):
+            if isinstance(leaf, tree.Subquery):
+                uses.setdefault(_identity(leaf), []).append((leaf, own))
+        columns: dict[Hashable, Any] = {}
 
-        def changer(*, lazy: bool) -> Callable[[Any], Any]:
-            def change(node: Any) -> Any:
-                nonlocal relation
-                if isinstance(node, tree.Subquery):
-                    subquery = self._subquery(node)
-                    if subquery.test is not None:
-                        subquery = replace(subquery, test=walk.rewrite(subquery.test, change))
-                    column = self._ids.take()
-                    relation = Apply(relation, column, subquery, lazy)
-                    ref = tree.ColumnRef(column, node.type, node.typmod)
-                    return LazyColumn(ref, node.type, node.typmod) if lazy else ref
-                if not lazy and isinstance(node, _LAZY):
-                    inside = changer(lazy=True)
-                    return walk.rewrite(node, lambda n: None if n is node else inside(n))
-                return None
+        def change(node: Any) -> Any:
+            return columns.get(_identity(node), node) if isinstance(node, tree.Subquery) else None
 
-            return change
-
-        change = changer(lazy=False)
+        effects = len(effects_of(values))
+        for identity, ((node, first), *others) in uses.items():
+            lazy = all((first, *(own for _, own in others))) or not _may_run_first(node, effects)
+            reached = walk.conjunction([] if others else list(filter(_is_plain, _each(first, change))))
+            subquery = replace(self._subquery(node), test=_each(node.test, change))
+            ref = tree.ColumnRef(self._ids.take(), node.type, node.typmod)
+            relation = Apply(relation, ref.column, subquery, lazy, reached)
+            columns[identity] = _lazy_column(ref, node, shared=bool(others)) if lazy else ref
         return _each(values, change), relation
 
     def _subquery(self, subquery: tree.Subquery) -> tree.Subquery:
@@ -257,6 +285,28 @@ def comparison_of(test: Expression | None) -> Expression:
     """The test of an IN, which there is."""
     assert test is not None, "IN has a test"
     return test
+
+
+def _identity(subquery: tree.Subquery) -> Hashable:
+    """What the copies of one subquery have in common. `SET (a, b) = (SELECT ...)` has one for each column."""
+    outputs = subquery.query.outputs
+    return (outputs[0].column,) if outputs and subquery.test is None else id(subquery)
+
+
+def _may_run_first(subquery: tree.Subquery, effects: int) -> bool:
+    """Whether a subquery that every row gets to may run before the expressions, which have so many side effects."""
+    own = len(effects_of(subquery))
+    return not own or (own == effects and not free_columns(subquery))
+
+
+def _lazy_column(ref: tree.ColumnRef, subquery: tree.Subquery, *, shared: bool) -> LazyColumn:
+    calls = (replace(node, args=(), retset=False) for node in effects_of(subquery) if isinstance(node, tree.Call))
+    return LazyColumn(ref, ref.type, ref.typmod, tuple(calls), is_repeatable(subquery), shared)
+
+
+def _is_plain(guard: Expression) -> bool:
+    """Whether a guard can be tested once more, for next to nothing."""
+    return guard is not UNTOLD and not is_delicate(guard) and not walk.has(guard, tree.Subquery)
 
 
 def _each(value: Any, change: Callable[[Any], Any]) -> Any:

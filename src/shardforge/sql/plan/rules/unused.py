@@ -17,7 +17,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, same_key, without_relabel
-from shardforge.sql.plan.logical import Apply, Parameter, Relation, columns_of, is_repeatable, with_query
+from shardforge.sql.plan.logical import Apply, Parameter, Relation, columns_of, is_pure, is_repeatable, with_query
 
 T = TypeVar("T")
 Needed: TypeAlias = AbstractSet[ColumnId] | None
@@ -52,9 +52,9 @@ class _Pruner:
             case tree.ProjectSet(outputs=outputs):
                 return self._over(relation, walk.references(outputs))
             case Apply(input=inner, column=column, subquery=subquery):
-                if needed is not None and column not in needed and is_repeatable(subquery):
+                if needed is not None and column not in needed and (relation.lazy or is_pure(subquery)):
                     return self.pruned(inner, needed)
-                return self._over(self._subquery(relation), _with(needed, subquery))
+                return self._over(self._subquery(relation), _with(needed, (subquery, relation.reached)))
             case Parameter():
                 return self._over(self._subquery(relation), needed)
             case tree.Join():

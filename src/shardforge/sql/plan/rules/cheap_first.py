@@ -1,0 +1,113 @@
+"""The conditions of one node are tested from the cheapest to the costliest; those of equal cost stay in their order.
+
+    WHERE cents(val) > 10 AND kind = 'num'   ->   WHERE kind = 'num' AND cents(val) > 10
+
+The costs are PostgreSQL's, not those of `plan.costs`, because programs rely on which condition guards which there. The
+policies of row security are a node of their own, so no condition passes them.
+Source: PostgreSQL 15, order_qual_clauses (createplan.c) and cost_qual_eval_walker (costsize.c).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.catalog.descriptors import Routine
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import parse
+from shardforge.sql.plan.logical import Relation, with_inputs
+from shardforge.sql.types import oids
+from shardforge.sql.types.values import Array
+
+_PARSING: Final = 100.0
+"""The cost of the functions that parse a text for a search. That of an operator is 1."""
+_UNKNOWN_ELEMENTS: Final = 10
+_HASHED_MIN: Final = 9
+"""PostgreSQL looks a value up in a list of so many constants by hashing, which costs two operators."""
+
+
+def cheap_conditions_first(relation: Relation, catalog: CatalogSnapshot) -> Relation:
+    """The rule."""
+    relation = with_inputs(relation, lambda inner: cheap_conditions_first(inner, catalog))
+    conditions = walk.conjuncts(relation.condition) if isinstance(relation, tree.Filter | tree.Join) else []
+    if len(conditions) < 2:
+        return relation
+    conditions.sort(key=lambda condition: _cost(condition, catalog))
+    return replace(relation, condition=walk.conjunction(conditions))
+
+
+def _cost(condition: tree.Expression, catalog: CatalogSnapshot) -> float:
+    """The cost for one row. What is constant costs nothing, because PostgreSQL computes it while it plans."""
+    cost = 0.0
+    constants: set[int] = set()
+    for node in each(list(walk.nodes(condition))[::-1]):  # arguments come before their calls
+        match node:
+            case tree.Const() | tree.Param():
+                constants.add(id(node))
+            case tree.Call(volatile="i", args=args) if constants.issuperset(map(id, args)):
+                constants.add(id(node))
+            case tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg) | tree.Relabel(arg=arg) if id(arg) in constants:
+                constants.add(id(node))
+            case _:
+                cost += _own_cost(node, catalog)
+    return cost
+
+
+def _own_cost(node: Any, catalog: CatalogSnapshot) -> float:
+    """The cost of a node without that of its arguments."""
+    match node:
+        case tree.Call(proc=proc):
+            known = catalog.routines.get(proc)
+            if known is not None:
+                return _of_routine(known.routine, catalog)
+            return _PARSING if node.type in (oids.TSVECTOR, oids.TSQUERY) else 1.0
+        case tree.ScalarArrayOp(array=array):
+            match array:
+                case tree.Const(value=Array(elements=elements)) | tree.ArrayExpr(elements=elements):
+                    return 2.0 if len(elements) >= _HASHED_MIN else len(elements) / 2
+            return 2.0 if isinstance(array, tree.Param) else _UNKNOWN_ELEMENTS / 2
+        case tree.IoCast():
+            return 2.0
+        case tree.RowCompare(left=left):
+            return len(left)
+        case tree.DistinctTest() | tree.NullIf() | tree.MinMax() | tree.LengthCoercion() | tree.DomainCast():
+            return 1.0
+    return 0.0
+
+
+def _of_routine(routine: Routine, catalog: CatalogSnapshot) -> float:
+    """The declared cost; or about that of its body, where PostgreSQL puts this in the place of the call."""
+    parts = list(_parse_nodes(_only_expression(routine)))
+    if not parts or any(kind == "SubLink" for kind, _ in parts):
+        return routine.cost
+    cost = float(sum(kind in ("A_Expr", "TypeCast") for kind, _ in parts))
+    for name in (fields["funcname"][-1]["String"]["sval"] for kind, fields in parts if kind == "FuncCall"):
+        cost += max((known.routine.cost for known in catalog.routines.named(name)), default=1.0)
+    return cost
+
+
+def _only_expression(routine: Routine) -> Any:
+    """The parse tree of the expression that is the whole body of a function in SQL; None for any other body."""
+    if routine.language != "sql" or routine.security_definer or routine.settings:
+        return None
+    try:
+        statements = [statement.node for statement in parse(routine.source)]
+    except QueryError:  # it was made without check_function_bodies, and its call tells what is wrong
+        return None
+    match statements:
+        case [{"SelectStmt": query}] if query.keys() <= {"targetList", "limitOption", "op"}:
+            return query.get("targetList")
+    return None
+
+
+def _parse_nodes(value: Any) -> Iterator[tuple[str, Any]]:
+    """Each key of a parse tree, with what it holds."""
+    if isinstance(value, dict):
+        yield from value.items()
+        value = list(value.values())
+    for item in value if isinstance(value, list) else ():
+        yield from _parse_nodes(item)

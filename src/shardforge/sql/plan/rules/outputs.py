@@ -1,0 +1,112 @@
+"""An output of a view or a subquery in FROM is computed where it is used, so that what guards it there holds.
+
+    SELECT CASE WHEN kind = 'num' THEN n END FROM (SELECT kind, val::int AS n FROM t) q
+    ->   SELECT CASE WHEN kind = 'num' THEN val::int END FROM (SELECT kind, val FROM t) q
+
+An output that a condition needs for every row stays: the condition goes down to it later.
+Source: PostgreSQL 15, pull_up_simple_subquery (src/backend/optimizer/prep/prepjointree.c).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from typing import Any, Final, TypeAlias
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.plan.lazy import leaves
+from shardforge.sql.plan.logical import Relation, columns_of, is_computed, is_null_with, is_pure, substitute
+
+Outputs: TypeAlias = dict[ColumnId, Expression]
+"""The outputs that have been taken out of a relation, as expressions over the columns that it has now."""
+
+_COPIED_MAX: Final = 2000
+"""The nodes of all copies of one output. Without a bound, views over views could double them at each level."""
+_COMPUTING: Final = (tree.Project, tree.ProjectSet, tree.Aggregate)
+
+
+def compute_outputs_where_used(relation: Relation) -> Relation:
+    """The rule."""
+    if sum(isinstance(node, _COMPUTING) for node in walk.nodes(relation)) < 2:
+        return relation
+    return _Raising(relation).everywhere(relation)
+
+
+def source_without_outputs(change: tree.Update | tree.Delete) -> tuple[Relation, Outputs]:
+    """The source of a change after the rule, and the outputs of its FROM that SET has to compute itself."""
+    if not walk.has(change.source, tree.Project):
+        return change.source, {}
+    stored = change.old if isinstance(change, tree.Update) else change.row
+    raising = _Raising((change.source, change.assignments if isinstance(change, tree.Update) else ()))
+    raising.staying |= {*stored.values(), *walk.references(change.returning_expressions)}
+    return raising.taken(change.source, nullable=False)
+
+
+class _Raising:
+    """Takes outputs from where they are made to where they are used, in one part of a statement."""
+
+    def __init__(self, whole: Any) -> None:
+        self._uses = Counter(node.column for node in walk.nodes(whole) if isinstance(node, tree.ColumnRef))
+        self.staying: set[ColumnId] = set()
+        for node in walk.nodes(whole):
+            if isinstance(node, tree.Filter | tree.Join):
+                for condition in walk.conjuncts(node.condition):
+                    self.staying |= walk.references([leaf for leaf, guards in leaves(condition) if not guards])
+
+    def everywhere(self, value: Any) -> Any:
+        """Any part of a tree after the rule. A relation keeps its columns."""
+
+        def change(node: Any) -> Any:
+            if isinstance(node, tree.Insert | tree.Update | tree.Delete):  # it is planned as a statement of its own
+                return node
+            return self._over(node, nullable=False)[0] if isinstance(node, _COMPUTING) else None
+
+        return walk.transformed(value, change)
+
+    def taken(self, relation: Relation, *, nullable: bool) -> tuple[Relation, Outputs]:
+        """A relation without the outputs that can move. `nullable`: a join above may put NULLs in its place."""
+        yield_point()
+        match relation:
+            case tree.Project():
+                return self._project(self._over(relation, nullable=False)[0], nullable=nullable)
+            case tree.Filter() | tree.Window():
+                return self._over(relation, nullable=nullable)
+            case tree.Join(kind=kind):
+                if relation.lateral:  # that side would compute an output again for each of its own rows
+                    self.staying |= walk.references(relation.right) & set(columns_of(relation.left))
+                left, of_left = self.taken(relation.left, nullable=nullable or kind in ("right", "full"))
+                right, of_right = self.taken(relation.right, nullable=nullable or kind in ("left", "full"))
+                values = of_left | of_right
+                return replace(
+                    relation, left=left, right=right, condition=self._using(relation.condition, values)
+                ), values
+        return self.everywhere(relation), {}
+
+    def _over(self, relation: Any, *, nullable: bool) -> tuple[Any, Outputs]:
+        """A node that computes in its own expressions what has been taken out of its input."""
+        inner, values = self.taken(relation.input, nullable=nullable)
+        names = (name for name in walk.field_names(type(relation)) or () if name != "input")
+        own = {name: self._using(getattr(relation, name), values) for name in names}
+        return replace(relation, input=inner, **own), values
+
+    def _using(self, expressions: Any, values: Outputs) -> Any:
+        expressions = self.everywhere(expressions)
+        return substitute(expressions, values) if values else expressions
+
+    def _project(self, project: tree.Project, *, nullable: bool) -> tuple[Relation, Outputs]:
+        values = {column: value for column, value in project.outputs if self._may_move(column, value)}
+        own = set(columns_of(project.input)) if values else set()
+        if nullable:
+            values = {column: value for column, value in values.items() if is_null_with(value, own)}
+        outputs = {column: value for column, value in project.outputs if column not in values}
+        for node in walk.nodes([value for column, value in values.items() if self._uses[column]]):
+            if isinstance(node, tree.ColumnRef) and node.column in own:
+                outputs.setdefault(node.column, node)
+        return replace(project, outputs=tuple(outputs.items())), values
+
+    def _may_move(self, column: ColumnId, value: Expression) -> bool:
+        if column in self.staying or not is_computed(value) or not is_pure(value):
+            return False
+        return self._uses[column] * sum(1 for _ in walk.nodes(value)) <= _COPIED_MAX
