@@ -24,7 +24,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak plan-soak sim sim-soak cut-soak clock-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} $(RUNS)/bin/shardforge start
@@ -147,6 +147,9 @@ disk-soak: $(READY) $(RUNS)/.ready  ## a small disk filled in twenty ways, besid
 
 combination-soak: $(READY) $(RUNS)/.ready  ## 20,000 random combinations of SQL's features beside PostgreSQL; about 10 minutes
 	$(RUNS)/bin/python -m tests.combinations.compare --count 20000
+
+evaluation-soak: $(READY) $(RUNS)/.ready  ## 20,000 random statements whose functions count, write and fail, beside PostgreSQL; about 10 minutes
+	$(RUNS)/bin/python -m tests.combinations.evaluation --count 20000
 
 plan-soak: $(READY) $(RUNS)/.ready  ## 50,000 random queries with and without the planner's rules and paths, beside PostgreSQL; about half an hour
 	$(RUNS)/bin/python -m tests.plans.compare --count 50000

@@ -16,7 +16,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import groupby
@@ -86,9 +86,9 @@ class Server:
         """Run statements that must not fail."""
         self._connection.execute("; ".join(statements).encode())
 
-    def create(self, schema: Schema) -> None:
+    def create(self, definition: Sequence[str]) -> None:
         self.run(["DROP SCHEMA IF EXISTS combined CASCADE"])
-        self.run(["CREATE SCHEMA combined", "GRANT ALL ON SCHEMA combined TO PUBLIC", *schema.definition()])
+        self.run(["CREATE SCHEMA combined", "GRANT ALL ON SCHEMA combined TO PUBLIC", *definition])
 
     def reload(self, schema: Schema, order: Dice | None) -> None:
         """Store PostgreSQL's first rows again, without triggers. `order` chooses how they are stored and read."""
@@ -97,11 +97,11 @@ class Server:
         by_keys = order is not None and order.chance(30)  # which also orders the rows that a statement has written
         self.run([f"SET enable_indexscan = {by_keys}", f"SET enable_seqscan = {not by_keys}"])
 
-    def answers(self, combination: Combination) -> list[Answer]:
+    def answers(self, steps: Sequence[str], ending: str) -> list[Answer]:
         """The answers to the steps, up to the first that fails."""
         found = []
         self.message = ""
-        for step in combination.steps:
+        for step in steps:
             self._calls.clear()
             result = self._connection.pgconn.exec_(step.encode())
             if state := result.error_field(DiagnosticField.SQLSTATE):
@@ -111,7 +111,7 @@ class Server:
             values = [[result.get_value(r, c) for c in range(result.nfields)] for r in range(result.ntuples)]
             rows = sorted(b"|".join(b"NULL" if value is None else value for value in row).decode() for row in values)
             found.append(Answer((result.command_status or b"").decode(), tuple(rows), tuple(self._calls)))
-        self.run([combination.ending])
+        self.run([ending])
         return found
 
 
@@ -161,8 +161,8 @@ class Comparison:
         """A script for each of the seeds, which ascend, whose answers differ."""
         for number, own in groupby(seeds, lambda seed: seed // SEEDS_PER_SCHEMA):
             schema = Schema(number)
-            self.postgres.create(schema)
-            self.shardforge.create(schema)
+            self.postgres.create(schema.definition())
+            self.shardforge.create(schema.definition())
             self.counts["schemas"] += 1
             for seed in own:
                 if found := self._difference(Combination(schema, seed)):
@@ -170,7 +170,9 @@ class Comparison:
                     yield found
 
     def _difference(self, combination: Combination) -> str | None:
-        theirs, ours = self.postgres.answers(combination), self.shardforge.answers(combination)
+        theirs, ours = (
+            server.answers(combination.steps, combination.ending) for server in (self.postgres, self.shardforge)
+        )
         self.counts["combinations"] += 1
         self.counts["trigger calls"] += sum(len(answer.calls) for answer in theirs)
         self.counts[theirs[-1].status if theirs[-1].status.startswith("ERROR") else "without error"] += 1
@@ -192,7 +194,7 @@ class Comparison:
                 if agrees(ours, theirs):
                     break
                 self.postgres.reload(combination.schema, order)
-                theirs.append(self.postgres.answers(combination))
+                theirs.append(self.postgres.answers(combination.steps, combination.ending))
             self.postgres.run([f"RESET enable_{plan}" for plan in avoided])
         self.postgres.reload(combination.schema, None)
         return agrees(ours, theirs)
@@ -209,19 +211,19 @@ def compare(postgres_dsn: str, shardforge_dsn: str, seeds: Sequence[int]) -> Cou
         return comparison.counts
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def main(run: Callable[[str, str, Sequence[int]], Counter[str]], description: str) -> int:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--count", type=int, default=20_000, help="how many seeds")
     arguments = parser.parse_args()
     if postgres_folder() is None:
         parser.error("PostgreSQL's server programs are not installed")
     with beside_postgres() as (postgres, shardforge):
-        counts = compare(postgres.dsn, shardforge.dsn, range(arguments.first, arguments.first + arguments.count))
+        counts = run(postgres.dsn, shardforge.dsn, range(arguments.first, arguments.first + arguments.count))
     print(f"-- {counts.pop('combinations')} combinations, {counts['differences']} differences")
     print("\n".join(f"--   {name}: {count}" for name, count in sorted(counts.items())))
     return 1 if counts["differences"] else 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(compare, __doc__))

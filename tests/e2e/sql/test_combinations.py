@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from bench.servers import beside_postgres, postgres_folder
+from tests.combinations import evaluation
 from tests.combinations.compare import Answer, agrees, compare
 
 
@@ -15,6 +16,15 @@ def test_random_combinations_answer_as_postgresql_does() -> None:
     assert counts["differences"] == 0, "the output has a script for each"
     assert counts["without error"] > 100
     assert counts["trigger calls"] > 100
+
+
+@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+def test_random_statements_make_the_calls_that_postgresql_makes() -> None:
+    with beside_postgres() as (postgres, shardforge):
+        counts = evaluation.compare(postgres.dsn, shardforge.dsn, range(200))
+    assert counts["differences"] == 0, "the output has each statement"
+    assert counts["without error"] > 100
+    assert counts["calls"] > 100
 
 
 def test_the_order_of_calls_counts_unless_postgresql_varies_it() -> None:
