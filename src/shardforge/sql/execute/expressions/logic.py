@@ -120,7 +120,9 @@ def _simple_case(expression: tree.Case, subject: Expression, layout: Layout) -> 
     """The subject is evaluated first, and the conditions find its value at the end of the row."""
 
     def over_value(when: Expression) -> Any:
-        first = next((node for node in walk.nodes(when) if node == subject), None)  # none is left beside a NULL
+        first = next((node for node in walk.nodes(when) if node == subject), None)
+        if first is None:  # the comparison with a NULL has become a constant
+            return when
         return walk.replaced(when, {id(first): tree.ColumnRef(_SUBJECT, subject.type, subject.typmod)})
 
     value = compile_expression(subject, layout)

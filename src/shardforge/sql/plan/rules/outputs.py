@@ -17,7 +17,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.lazy import leaves
-from shardforge.sql.plan.logical import Relation, columns_of, is_computed, is_null_with, is_pure, substitute
+from shardforge.sql.plan.logical import Relation, columns_of, is_computed, is_null_with, is_pure, passing_on, substitute
 
 Outputs: TypeAlias = dict[ColumnId, Expression]
 """The outputs that have been taken out of a relation, as expressions over the columns that it has now."""
@@ -39,9 +39,23 @@ def source_without_outputs(change: tree.Update | tree.Delete) -> tuple[Relation,
     if not walk.has(change.source, tree.Project):
         return change.source, {}
     stored = change.old if isinstance(change, tree.Update) else change.row
-    raising = _Raising((change.source, change.assignments if isinstance(change, tree.Update) else ()))
-    raising.staying |= {*stored.values(), *walk.references(change.returning_expressions)}
+    assignments = change.assignments if isinstance(change, tree.Update) else ()
+    raising = _Raising((change.source, assignments))
+    raising.staying |= {
+        *stored.values(),
+        *walk.references(change.returning_expressions),
+        *_given_to_subqueries(assignments),
+    }
     return raising.taken(change.source, nullable=False)
+
+
+def _always_reached(expressions: tuple[Any, ...]) -> list[Any]:
+    return [leaf for leaf, guards in leaves(expressions) if not guards]
+
+
+def _given_to_subqueries(expressions: tuple[Any, ...]) -> set[ColumnId]:
+    """The columns that unguarded subqueries use. These are computed before them, and not for each of their rows."""
+    return walk.references([leaf for leaf in _always_reached(expressions) if isinstance(leaf, tree.Subquery)])
 
 
 class _Raising:
@@ -50,10 +64,6 @@ class _Raising:
     def __init__(self, whole: Any) -> None:
         self._uses = Counter(node.column for node in walk.nodes(whole) if isinstance(node, tree.ColumnRef))
         self.staying: set[ColumnId] = set()
-        for node in walk.nodes(whole):
-            if isinstance(node, tree.Filter | tree.Join):
-                for condition in walk.conjuncts(node.condition):
-                    self.staying |= walk.references([leaf for leaf, guards in leaves(condition) if not guards])
 
     def everywhere(self, value: Any) -> Any:
         """Any part of a tree after the rule. A relation keeps its columns."""
@@ -68,6 +78,8 @@ class _Raising:
     def taken(self, relation: Relation, *, nullable: bool) -> tuple[Relation, Outputs]:
         """A relation without the outputs that can move. `nullable`: a join above may put NULLs in its place."""
         yield_point()
+        if isinstance(relation, tree.Filter | tree.Join):
+            self.staying |= walk.references(_always_reached(tuple(walk.conjuncts(relation.condition))))
         match relation:
             case tree.Project():
                 return self._project(self._over(relation, nullable=False)[0], nullable=nullable)
@@ -87,8 +99,11 @@ class _Raising:
     def _over(self, relation: Any, *, nullable: bool) -> tuple[Any, Outputs]:
         """A node that computes in its own expressions what has been taken out of its input."""
         inner, values = self.taken(relation.input, nullable=nullable)
-        names = (name for name in walk.field_names(type(relation)) or () if name != "input")
-        own = {name: self._using(getattr(relation, name), values) for name in names}
+        own = {name: getattr(relation, name) for name in walk.field_names(type(relation)) or () if name != "input"}
+        if values and (given := _given_to_subqueries(tuple(own.values())) & values.keys()):
+            computed = ((column, values.pop(column)) for column in sorted(given))
+            inner = tree.Project(inner, (*passing_on(columns_of(inner)), *computed))
+        own = {name: self._using(field, values) for name, field in own.items()}
         return replace(relation, input=inner, **own), values
 
     def _using(self, expressions: Any, values: Outputs) -> Any:

@@ -27,6 +27,7 @@ from shardforge.sql.plan.logical import (
     ColumnIds,
     Relation,
     columns_of,
+    defined,
     effects_of,
     free_columns,
     is_pure,
@@ -263,7 +264,7 @@ class _Extraction:
         effects = len(effects_of(values))
         for identity, ((node, first), *others) in uses.items():
             lazy = all((first, *(own for _, own in others))) or not _may_run_first(node, effects)
-            reached = walk.conjunction([] if others else list(filter(_is_plain, _each(first, change))))
+            reached = walk.conjunction([] if others else _plain(_each(first, change), relation))
             subquery = replace(self._subquery(node), test=_each(node.test, change))
             ref = tree.ColumnRef(self._ids.take(), node.type, node.typmod)
             relation = Apply(relation, ref.column, subquery, lazy, reached)
@@ -289,8 +290,8 @@ def comparison_of(test: Expression | None) -> Expression:
 
 def _identity(subquery: tree.Subquery) -> Hashable:
     """What the copies of one subquery have in common. `SET (a, b) = (SELECT ...)` has one for each column."""
-    outputs = subquery.query.outputs
-    return (outputs[0].column,) if outputs and subquery.test is None else id(subquery)
+    made = [output.column for output in subquery.query.outputs] or sorted(defined(subquery.query))
+    return tuple(made) or id(subquery)
 
 
 def _may_run_first(subquery: tree.Subquery, effects: int) -> bool:
@@ -304,9 +305,11 @@ def _lazy_column(ref: tree.ColumnRef, subquery: tree.Subquery, *, shared: bool) 
     return LazyColumn(ref, ref.type, ref.typmod, tuple(calls), is_repeatable(subquery), shared)
 
 
-def _is_plain(guard: Expression) -> bool:
-    """Whether a guard can be tested once more, for next to nothing."""
-    return guard is not UNTOLD and not is_delicate(guard) and not walk.has(guard, tree.Subquery)
+def _plain(guards: Guards, relation: Relation) -> list[Expression]:
+    """The guards that can be tested once more on the rows of a relation, for next to nothing."""
+    columns = set(columns_of(relation)) if guards else set()
+    cheap = (guard for guard in guards if not is_delicate(guard) and not walk.has(guard, tree.Subquery))
+    return [guard for guard in cheap if guard is not UNTOLD and walk.references(guard) <= columns]
 
 
 def _each(value: Any, change: Callable[[Any], Any]) -> Any:
