@@ -57,6 +57,11 @@ def test_a_stream_begins_again_wherever_its_consumer_has_confirmed(monkeypatch, 
         assert {end: numbered(again, end, len(rows)) for end, rows in left.items()} == left
 
 
+def test_a_confirmation_before_the_first_count_is_stored_leaves_restart_lsn_below_the_rows():
+    slot = Slot("s", 1, confirmed=NOW + 1000, kept=NOW)
+    assert restart_position(slot) <= Positions(slot).take(NOW + 2000, SIZE)
+
+
 def test_a_slot_of_the_previous_release_goes_on_behind_the_rows_that_it_has_sent():
     stored = {"name": "s", "database": 1, "confirmed": NOW - 5, "kept": NOW, "temporary": False, "user": 0, "lost": ""}
     count = Positions(decode_slot(msgspec.msgpack.encode(stored)))

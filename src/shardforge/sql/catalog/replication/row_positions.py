@@ -25,6 +25,11 @@ RESTARTS_MAX: Final = 10_000
 """Of more unconfirmed transactions, every second one is forgotten. The slot then keeps a little more than it must."""
 
 
+def _numbering(slot: Slot) -> Numbering:
+    """The first rows lie behind the slot's snapshot, because some consumers keep a key's highest position."""
+    return slot.numbering or Numbering(Timestamp(0), slot.kept + 1)
+
+
 def lowest_row(kept: Timestamp, numbering: Numbering) -> int:
     """No row of a later transaction has a lower position, unless it is a spare one."""
     return max(numbering.next_row, kept - ROOM)
@@ -32,17 +37,14 @@ def lowest_row(kept: Timestamp, numbering: Numbering) -> int:
 
 def restart_position(slot: Slot) -> int:
     """`restart_lsn`. Debezium refuses to start if that is above the position of the last row that it has had."""
-    if slot.spare_until > slot.kept:
-        return 1
-    return slot.confirmed if slot.numbering is None else min(slot.confirmed, lowest_row(slot.kept, slot.numbering))
+    return 1 if slot.spare_until > slot.kept else min(slot.confirmed, lowest_row(slot.kept, _numbering(slot)))
 
 
 class Positions:
     """The count of one stream, from where its slot's versions are kept."""
 
     def __init__(self, slot: Slot) -> None:
-        # The first rows lie behind the slot's snapshot, because some consumers keep a key's highest position.
-        self._last = slot.numbering or Numbering(Timestamp(0), slot.kept + 1)
+        self._last = _numbering(slot)
         self._next = self._last.next_row
         self.spare_until = slot.spare_until
         self._restarts: deque[tuple[Timestamp, Numbering]] = deque()
