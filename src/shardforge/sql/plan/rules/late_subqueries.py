@@ -92,7 +92,7 @@ def limits_before_subqueries(relation: Relation) -> Relation:
 
 def _limit(limit: tree.Limit) -> Relation:
     """The first rows, and then what can be computed for these alone."""
-    inner = limit.input
+    inner: Relation = limit.input
     if _may_wait(inner):
         lower = replace(limit, input=inner.input)
         below = _limit(lower)
