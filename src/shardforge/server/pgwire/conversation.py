@@ -342,8 +342,8 @@ class Conversation:
             failure: DatabaseError | None = None
             try:
                 await statement
-            except DatabaseError as error:
-                failure = error
+            except DatabaseError as refusal:
+                failure = refusal
             if failure is not None:
                 await repeated(self.session, failure, partial(self._take_back, kind), self._again(kind))
         except asyncio.CancelledError:
