@@ -163,7 +163,7 @@ class Child:
     async def _drain(self) -> None:
         if self._intake is not None:
             self._intake.close()
-        await self._server.drain(DRAIN_SECONDS)
+        await self._server.dismiss_clients(DRAIN_SECONDS)  # the other processes may still need this one's shards
         self._line.sendall(MESSAGE.pack(DRAIN, 0))
 
     async def _leave(self) -> None:

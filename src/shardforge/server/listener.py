@@ -116,6 +116,8 @@ class Listener:
         self._sockets: list[socket.socket] = []
         self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
         self._adoptions: set[asyncio.Task[None]] = set()
+        self.takes_clients = True
+        """False: only other nodes may connect."""
         self.hand_on: Callable[[socket.socket], bool] | None = None
         """Gives a PostgreSQL client to another process of this machine (`handover.py`); False: it is for this one."""
 
@@ -205,7 +207,7 @@ class Listener:
         except OSError:
             said = b""
         first = said[:1]
-        if not first:
+        if not first or not (self.takes_clients or first == b"S"):
             self._drop(sock)
             return
         self._heard(sock)

@@ -71,9 +71,17 @@ class Server:
             await asyncio.wait([client.closed for client in self.connections], timeout=left)
 
     async def drain(self, seconds: float) -> None:
-        """Stop accepting, let running statements end, then close what is left."""
+        """Stop accepting, and dismiss the clients."""
         if self.listener is not None:
             self.listener.close()
+        await self.dismiss_clients(seconds)
+        if self.listener is not None:
+            await self.listener.abort()
+
+    async def dismiss_clients(self, seconds: float) -> None:
+        """Take no new clients, let running statements end, then close what is left. Other nodes may still connect."""
+        if self.listener is not None:
+            self.listener.takes_clients = False
         clients = list(self.connections)
         for client in clients:
             client.shut_down()
@@ -91,5 +99,3 @@ class Server:
                 task.cancel()
         if grpc is not None:
             await grpc
-        if self.listener is not None:
-            await self.listener.abort()

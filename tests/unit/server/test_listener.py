@@ -43,6 +43,7 @@ async def listening(
     grpc: bool = True,
     silence: float = 60,
     files_max: int = 0,
+    clients: bool = True,
 ) -> AsyncIterator[int]:
     """A listener; its port."""
     callers = Callers(
@@ -52,6 +53,7 @@ async def listening(
         tls,
     )
     listener = Listener(callers, silence, files_max)
+    listener.takes_clients = clients
     _, port = await listener.listen("127.0.0.1", 0)
     try:
         yield port
@@ -83,6 +85,13 @@ async def test_the_first_byte_decides(loop: str) -> None:
     async with listening(peers=False, grpc=False) as port:
         assert await ask(port, b"SFPEER1\n") == b""
         assert await ask(port, PREFACE) == b"", "no gRPC here"
+
+
+async def test_other_nodes_still_connect_while_clients_are_dismissed(loop: str) -> None:
+    async with listening(clients=False) as port:
+        assert await ask(port, b"SFPEER1\n") == b"peer:SFPEER1\n"
+        assert await ask(port, b"\0\0\0\x08\x04\xd2\x16\x2f") == b""
+        assert await ask(port, PREFACE) == b""
 
 
 async def test_bytes_may_come_one_by_one(loop: str) -> None:
