@@ -16,7 +16,7 @@ from shardforge.scheduler import fast_paths
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.keyspace import owner_function
-from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.expressions import compile_condition
 from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.pushable import is_pushable
 from shardforge.sql.execute.remote_filter.terms import DEPTH_MAX, WEIGHT_MAX, Place, RemoteFilter, Term
@@ -59,7 +59,7 @@ def _passes(remote_filter: RemoteFilter) -> Passes:
     values = _row(list(enumerate(remote_filter.value_types)), remote_filter.values)
     constants = [tree.Const(value, oid) for value, oid in zip(values, remote_filter.value_types, strict=True)]
     condition = _Conditions(remote_filter.terms, columns, constants).last()
-    test = compile_expression(condition, {ColumnId(number): number for number in range(len(picks))})
+    test = compile_condition(condition, {ColumnId(number): number for number in range(len(picks))})
 
     def passes(key: bytes, value: bytes) -> bool:
         if owns is not None and not owns(key):
