@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from shardforge.sql.catalog.descriptors import Sequence, Table
 from tests.asynchronous import given_by
@@ -262,7 +263,9 @@ async def test_the_catalog_is_there_again_after_a_restart(bench: Bench):
     await bench.run("CREATE SCHEMA s; CREATE TABLE s.t (a int PRIMARY KEY); CREATE ROLE bob PASSWORD 'x'")
     reopened = await type(bench.store).open(bench.base, {})
     again = reopened.current("shardforge")
-    assert again.relation("s", "t") == bench.catalog.relation("s", "t")
+    # A process that loads a new table knows only when its descriptor was written (`sharing.readability`).
+    loaded, made = (replace(catalog.relation("s", "t"), readable_from={}) for catalog in (again, bench.catalog))
+    assert loaded == made
     bob = again.role_named("bob")
     assert bob is not None
     assert bob.verifier is not None
