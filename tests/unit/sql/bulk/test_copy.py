@@ -368,7 +368,10 @@ async def result_of(session: Session, command: str, data: str, *, filled: bool) 
         return error.sqlstate, error.message, error.context
 
 
-@pytest.mark.parametrize("seeds", [range(30), pytest.param(range(30, 1500), marks=pytest.mark.slow)], ids=str)
+MORE_SEEDS = [pytest.param(range(first, first + 245), marks=pytest.mark.slow) for first in range(30, 1500, 245)]
+
+
+@pytest.mark.parametrize("seeds", [range(30), *MORE_SEEDS], ids=str)
 async def test_any_stream_gives_the_rows_or_the_error_that_it_gives_row_by_row(
     seeds: range, monkeypatch: pytest.MonkeyPatch
 ) -> None:
