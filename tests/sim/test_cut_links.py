@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from shardforge.cluster import leaders
 from shardforge.cluster.links import LinkTable, _Record
-from shardforge.errors import DatabaseError
+from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.node.link_watch import LinkWatch
+from shardforge.node.stale_reads import StaleReads
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, founding_shards
 from shardforge.sim.cuts import judge_cut, unanswered_at
 from shardforge.sim.run import simulate
@@ -69,6 +70,21 @@ CUTS: dict[str, tuple[set[int], dict[str, Any]]] = {
     "the controller and two of five": ({1}, {"lost": both((1, 4), (1, 5)), "nodes": 5}),
     "two pairs of five": ({4, 5}, {"lost": both((2, 4)), "blocked": [(5, 3)], "nodes": 5}),
 }
+
+
+def test_a_node_that_cannot_read_its_own_replicas_comes_back_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    def being_replaced(*_: object) -> bool:
+        raise ConsensusError("shard 0 is being replaced on this node", "57P03")
+
+    async def scene(cluster: Cluster) -> None:
+        monkeypatch.setattr(StaleReads, "_has_catalog", being_replaced)
+        cluster.world.cut.update(both((2, 3)))
+        await until(lambda: idle(cluster))
+        await asyncio.sleep(1)
+        cluster.world.cut.clear()
+        await until(lambda: not idle(cluster))
+
+    run_scene(scene)
 
 
 @pytest.mark.parametrize("name", CUTS)

@@ -155,9 +155,12 @@ class StaleReads:
     def stand_by(self) -> None:
         """Admit every client to stale reads, if this node has something to read."""
         store = self._opened()
-        if self.standby is None and store is not None and self._has_catalog(store):
-            log.info("no majority is reached: this node reads the past only")
-            self.standby = self._made(store, standby=True)
+        try:
+            if self.standby is None and store is not None and self._has_catalog(store):
+                log.info("no majority is reached: this node reads the past only")
+                self.standby = self._made(store, standby=True)
+        except DatabaseError as error:  # a replica may be damaged or being replaced, and the caller looks again
+            log.debug("this node cannot read the past now: %s", error)
 
     @property
     def cut_off(self) -> bool:
