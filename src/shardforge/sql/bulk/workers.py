@@ -230,7 +230,8 @@ class Work:
 
     async def call(self, method: str, *arguments: Any, kind: Any = None) -> Any:
         """The result of a method of the job. Raises: WorkerError."""
-        assert self._worker is not None, "the job is not over"
+        if self._worker is None:  # the commit of a load goes on for a moment when its session has given it up
+            raise WorkerError("the load was given up before its files were written", "58000")
         return await self._run(partial(self._worker.call, method, arguments, kind))
 
     async def begin(self, request: Request) -> None:
