@@ -22,6 +22,8 @@ LOOK_SECONDS: Final = 0.004
 """Between two looks at work that is in time."""
 RETRY_SECONDS: Final = 0.0001
 """Between two looks at work that is late."""
+REPEAT_SECONDS: Final = 0.05
+"""After a signal that was lost."""
 GRACE_SECONDS: Final = 0.001
 """Processor time that late work still gets. A process that had to wait for a core is late too, and will yield."""
 
@@ -77,12 +79,14 @@ class Alarm:
 
     def _set(self, seconds: float = LOOK_SECONDS) -> None:
         self._scheduler.watch = None
-        signal.setitimer(signal.ITIMER_REAL, seconds)
+        # It repeats, because Python 3.11 does not notice a signal that the kernel gives to another thread.
+        signal.setitimer(signal.ITIMER_REAL, seconds, REPEAT_SECONDS)
 
     def _ring(self, _number: int, frame: FrameType | None) -> None:
         scheduler = self._scheduler
         if scheduler.running is None:
-            scheduler.watch = self._set  # a node without preemptible work is not woken
+            signal.setitimer(signal.ITIMER_REAL, 0)  # a node without preemptible work is not woken
+            scheduler.watch = self._set
         elif perf_counter() < scheduler.ends:
             self._set()
         elif self._late_slice != scheduler.ends:

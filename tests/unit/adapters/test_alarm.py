@@ -51,6 +51,15 @@ async def test_others_run_beside_a_loop_of_the_planner():
     working.result()
 
 
+async def test_a_lost_signal_is_followed_by_another():
+    ring = signal.signal(signal.SIGALRM, lambda *_: signal.signal(signal.SIGALRM, ring))
+    others, until, endless = [], thread_time() + 100 * alarm.REPEAT_SECONDS, module("sql.plan.x")["endless"]
+    working = asyncio.ensure_future(yielding.run_preemptible(endless, lambda: others or thread_time() > until))
+    others.append(await asyncio.sleep(0))
+    assert not working.done()
+    await working
+
+
 async def test_such_a_loop_can_be_cancelled():
     working = asyncio.ensure_future(yielding.run_preemptible(module("sql.ddl.x")["endless"], bool))
     await asyncio.sleep(0)
