@@ -66,6 +66,8 @@ CUTS: dict[str, tuple[set[int], dict[str, Any]]] = {
     "the controller cannot connect to a node": ({2}, {"blocked": [(1, 2)]}),
     "the controller connects to nobody": ({1}, {"blocked": [(1, 2), (1, 3)]}),
     "a node hears nobody": ({2}, {"lost": [(1, 2), (3, 2)]}),
+    "nobody hears a node": ({3}, {"lost": [(3, 1), (3, 2)]}),
+    "a node starts, and nobody hears it": ({3}, {"lost": [(3, 1), (3, 2)], "restart": 3}),
     "an observer and the controller": ({4}, {"lost": both((1, 4)), "nodes": 4, "observers": 1}),
     "the controller and two of five": ({1}, {"lost": both((1, 4), (1, 5)), "nodes": 5}),
     "two pairs of five": ({4, 5}, {"lost": both((2, 4)), "blocked": [(5, 3)], "nodes": 5}),
@@ -85,6 +87,24 @@ def test_a_node_that_cannot_read_its_own_replicas_comes_back_too(monkeypatch: py
         await until(lambda: not idle(cluster))
 
     run_scene(scene)
+
+
+def test_a_node_serves_again_after_an_internal_error_in_its_term(monkeypatch: pytest.MonkeyPatch) -> None:
+    served = []
+
+    def failing_once(*_: object) -> None:
+        monkeypatch.undo()
+        raise ZeroDivisionError
+
+    async def scene(cluster: Cluster) -> None:
+        before = cluster[1].instance
+        monkeypatch.setattr(StaleReads, "end_standby", failing_once)
+        await until(lambda: cluster[1].serves and cluster[1].instance is not before)
+        served.append(await unanswered_at(cluster.nodes))
+
+    with pytest.raises(RuntimeError, match="ZeroDivisionError"):
+        run_scene(scene, nodes=1)
+    assert served == [{}]
 
 
 @pytest.mark.parametrize("name", CUTS)
@@ -200,6 +220,11 @@ MUTANTS = {
         (LinkWatch._hand_over, "if not self.excluded:", "if True:"),
         cut_of("a leader and the controller"),
         "no progress",
+    ),
+    "a node does not notice that nobody hears it": (
+        (LinkTable.is_isolated, "return has_cut and", "return False and"),
+        cut_of("nobody hears a node"),
+        "the login hangs",
     ),
     "no detours": ((LinkTable.detours, "if not self.own.distrusted:", "if True:"), play_bridge, "no progress"),
     "no probation": (

@@ -156,9 +156,19 @@ class LinkTable:
         return Connectivity(running, cut, frozenset(distrusted - cut))
 
     def detours(self) -> dict[NodeId, list[NodeId]]:
-        """The shortest way round each distrusted link from here that has one, by a breadth-first search."""
+        """The shortest way round each distrusted link from here that has one."""
         if not self.own.distrusted:
             return {}
+        ways = self._ways()
+        return {node: ways[node] for node in self.own.distrusted if node in ways}
+
+    def is_isolated(self) -> bool:
+        """Whether cuts keep this node from at least half of the nodes that run, also by detours."""
+        has_cut = any(node in self.reports for node in self.own.distrusted)
+        return has_cut and 2 * len(self._ways()) <= len(self.reports) + 1
+
+    def _ways(self) -> dict[NodeId, list[NodeId]]:
+        """The shortest way to each node that can be reached from here, by a breadth-first search."""
         reports = {self.own.node: self.own, **self.reports}
         ways: dict[NodeId, list[NodeId]] = {self.own.node: []}
         reached = [self.own.node]
@@ -167,7 +177,7 @@ class LinkTable:
             for other in sorted(reports.keys() - ways.keys() - {*report.distrusted, *report.unanswered}):
                 ways[other] = [*ways[node], other]
                 reached.append(other)
-        return {node: ways[node] for node in self.own.distrusted if node in ways}
+        return ways
 
     def unheard_here(self) -> set[NodeId]:
         """The nodes that have just said that this one does not answer them."""

@@ -82,8 +82,15 @@ class LinkWatch:
         """Why this node takes no clients. Empty if it is not excluded, or if it hears nobody and cannot know."""
         if not self.excluded or not self._table.reports:
             return ""
+        return f"this node is excluded from the cluster while {self._own_faults()}"
+
+    def isolation(self) -> str:
+        """Why this node cannot join the nodes that it hears. They take it for lost, so no verdict tells it."""
+        return f"this node reaches no majority while {self._own_faults()}" if self._table.is_isolated() else ""
+
+    def _own_faults(self) -> str:
         own = {link: cut for link, cut in self.links.faults().items() if self._host.node in link}
-        return f"this node is excluded from the cluster while {', and '.join(in_words(own)) or 'a link is cut'}"
+        return ", and ".join(in_words(own)) or "a link is cut"
 
     def start(self) -> None:
         """Begin to probe."""

@@ -120,7 +120,7 @@ class TermRunner:
         self._peering = peering
         self._links = peering.link_watch
         self._sessions = sessions
-        sessions.refuse_by(self._links.refusal)
+        sessions.refuse_by(self._refusal)
         self._clock = clock
         self._blocking = blocking
         self._settings = settings
@@ -151,21 +151,29 @@ class TermRunner:
         if failure is not None:
             raise failure
 
+    def _refusal(self) -> str:
+        """Why new clients should not wait for this node. Empty if it can serve them, if only with stale reads."""
+        has_lease = self.term is not None and self.term.store.membership.held()
+        stands_by = self.following.standby is not None and self.following.cut_off
+        return self._links.refusal() or ("" if has_lease or stands_by else self._links.isolation())
+
     # ---- terms -----------------------------------------------------------------------------------
 
     async def _run(self) -> None:
         while True:
-            await self._wait_while_excluded()
             try:
-                term = await self._begin_unless_excluded()
+                await self._serve_a_term()
             except Exception as error:  # whatever it is: a node that gave up would still lead its shards
-                log.error("could not begin to serve: %s", error, exc_info=not isinstance(error, DatabaseError))
+                log.error("could not serve: %s", error, exc_info=not isinstance(error, DatabaseError))
                 self._attempted(error)
                 self._host.resign_where_damaged()
                 await self._clock.sleep(RETRY_SECONDS)
-                continue
-            if term is None:
-                continue
+
+    async def _serve_a_term(self) -> None:
+        await self._end("this node has met an internal error")  # only an error leaves a term behind
+        await self._wait_while_excluded()
+        term = await self._begin_unless_excluded()
+        if term is not None:
             log.info("this node has joined the others, and serves")
             term.store.while_controller(partial(self._control, term.store))
             term.store.while_controller(LocalCluster(term.instance).cancel_abandoned)
@@ -226,7 +234,7 @@ class TermRunner:
         if term is not None:
             log.info("the sessions end, because %s", why)
             self._closing = asyncio.create_task(self._close(term, why), name="end of term")
-        if self._closing is not None:
+        if self._closing is not None and not self._closing.done():
             await asyncio.shield(self._closing)
 
     async def _close(self, term: ServingTerm, why: str) -> None:
