@@ -60,3 +60,12 @@ async def test_a_worker_locks_only_the_job_that_it_takes() -> None:
                 assert await run(worker, claim) == [(job,)]
             for worker in workers:
                 await run(worker, "ROLLBACK")
+
+
+async def test_an_in_list_of_outer_columns_computes_all_its_items() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE SEQUENCE calls")
+        await run(session, "SELECT (SELECT n IN (n, n + nextval('calls'))) FROM generate_series(1, 3) n")
+        await run(session, "SELECT n IN (n, n + nextval('calls')) FROM generate_series(1, 3) n")
+        assert await run(session, "SELECT nextval('calls')") == [(4,)]

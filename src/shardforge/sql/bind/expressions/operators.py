@@ -302,8 +302,8 @@ def _any_or_all(use_or: bool) -> Callable[[Scope, Node], Expression]:
     return bind_it
 
 
-def _has_column(expression: Expression) -> bool:
-    return any(isinstance(node, ColumnRef) for node in nodes(expression))
+def _has_own_column(scope: Scope, expression: Expression) -> bool:
+    return any(isinstance(node, ColumnRef) and node.column not in scope.outer for node in nodes(expression))
 
 
 def _in_list(scope: Scope, node: Node) -> Expression:
@@ -342,7 +342,7 @@ def _in_list(scope: Scope, node: Node) -> Expression:
     others: list[Expression] = []
     for part in parts(bound):
         for e, at in part:
-            if type(e) not in (Const, Param) and _has_column(e):
+            if type(e) not in (Const, Param) and _has_own_column(scope, e):
                 others.append(e)
             else:
                 constants.append((e, at))
