@@ -77,7 +77,7 @@ async def judge_cut(world: World, nodes: Sequence[SimNode], voting: Collection[N
     failed = await unanswered_at(nodes)
     told = {node.id for node in nodes if node.id not in failed}
     for _ in nodes:  # a node that no message reaches is lost like any other, and its new clients may wait
-        told |= {node for node in failed if any((other, node) not in world.cut for other in told)}
+        told |= {node for node in failed if any(_hears(world, node, other) for other in told)}
     slow = {node: why for node, why in failed.items() if why != REFUSED and node in told}
     wrong = [f"node {node} neither serves nor refuses: {why}" for node, why in slow.items()]
     wrong += [f"node {node} is ready, though it does not serve" for node in failed if nodes[node - 1].serves]
@@ -88,6 +88,12 @@ async def judge_cut(world: World, nodes: Sequence[SimNode], voting: Collection[N
     if _roles(nodes) != before:
         wrong.append("nodes begin or cease to serve, or the controller moves, while the same links stay cut")
     return wrong
+
+
+def _hears(world: World, node: NodeId, other: NodeId) -> bool:
+    """Whether the other node's calls arrive, or its answers do."""
+    can_ask = (node, other) not in world.cut | world.blocked
+    return (other, node) not in world.cut and (can_ask or (other, node) not in world.blocked)
 
 
 def _roles(nodes: Sequence[SimNode]) -> list[tuple[object, bool]]:
