@@ -29,6 +29,8 @@ class Tally:
         self.squares = 0.0
         self.least = 0.0
         self.most = 0.0
+        self.misses: dict[str, int] = {}
+        """How often it was planned, by the reason."""
         self._tag = ""
         self._tag_rows = 0
 

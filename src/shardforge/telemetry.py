@@ -100,6 +100,9 @@ class Telemetry:
     """The readings of the last hour."""
     plan_cache_hits_total: int = 0
     plan_cache_misses_total: int = 0
+    plans_made_for: dict[str, int] = field(default_factory=dict)
+    planning_seconds_for: dict[str, float] = field(default_factory=dict)
+    """The misses and their time, by the reason."""
     columnar_queries_total: int = 0
     columnar_refused_for: dict[str, int] = field(default_factory=dict)
     """Large queries that rows answered, by the reason."""
@@ -128,6 +131,12 @@ class Telemetry:
         self.samples.append(Sample(moment, self.connections, self.transactions_committed_total, errors, latencies))
         if len(self.samples) > SAMPLES_MAX:
             self.samples.popleft()
+
+    def planned(self, reason: str, seconds: float) -> None:
+        """A statement had to be planned."""
+        self.plan_cache_misses_total += 1
+        self.plans_made_for[reason] = self.plans_made_for.get(reason, 0) + 1
+        self.planning_seconds_for[reason] = self.planning_seconds_for.get(reason, 0.0) + seconds
 
     def columnar_refused(self, reason: str) -> None:
         """Rows answer a large query."""

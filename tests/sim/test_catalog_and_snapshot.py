@@ -269,7 +269,7 @@ MUTANTS = {
     ),
     "names are missed under the mark": (
         a_new_table_is_named_before_the_announcement,
-        (shared_plans.prepare_shared, "if not session.instance.catalog.is_marked():", "if True:"),
+        (shared_plans.prepare_sent, "if not session.instance.catalog.is_marked():", "if True:"),
     ),
     "snapshots overlook the mark": (
         ddl_commits_while_a_snapshot_is_asked_for,
@@ -277,7 +277,7 @@ MUTANTS = {
     ),
     "a plan is kept for a later snapshot": (
         ddl_commits_while_a_snapshot_is_asked_for,
-        (readiness.made_ready, "if not session.is_fresh(prepared):", "if False:"),
+        (readiness.made_ready, "if not session.is_current(prepared):", "if False:"),
     ),
     "a snapshot is kept for a later plan": (
         ddl_commits_while_a_snapshot_is_on_its_way,
@@ -285,11 +285,11 @@ MUTANTS = {
     ),
     "a row that was waited for is read by the old plan": (
         ddl_commits_while_one_row_is_asked_for,
-        (Session._run_by_key, "rows=rows) if self.is_fresh(prepared) else None", "rows=rows)"),
+        (Session._run_by_key, "rows=rows) if self.is_current(prepared) else None", "rows=rows)"),
     ),
     "a row that was waited for is changed by the old plan": (
         a_change_of_one_row_waits_for_ddl,
-        (Session._run_by_key, "params) if self.is_fresh(prepared) else None", "params)"),
+        (Session._run_by_key, "params) if self.is_current(prepared) else None", "params)"),
     ),
     "foreign keys are checked beside ATTACH": (
         a_key_is_checked_while_its_row_moves,

@@ -96,10 +96,9 @@ class NodeCollector(Collector):
         yield CounterMetricFamily(
             "shardforge_fast_path_failures_total", "bugs that the ordinary way has hidden", fast_paths.failures.count
         )
-        refused = CounterMetricFamily("shardforge_columnar_refused_total", "large queries of rows", labels=["reason"])
-        for reason, count in sorted(telemetry.columnar_refused_for.items()):
-            refused.add_metric([reason], count)
-        yield refused
+        yield _by_reason("columnar_refused_total", "large queries of rows", telemetry.columnar_refused_for)
+        yield _by_reason("plans_made_total", "misses of the plan cache", telemetry.plans_made_for)
+        yield _by_reason("planning_seconds_total", "time of those misses", telemetry.planning_seconds_for)
         seconds = HistogramMetricFamily("shardforge_statement_seconds", "statement latency", labels=["kind"])
         done = CounterMetricFamily("shardforge_statements_total", "statements", labels=["kind", "outcome"])
         for kind, histogram in sorted(telemetry.statement_seconds.items()):
@@ -109,6 +108,13 @@ class NodeCollector(Collector):
             done.add_metric([kind, sqlstate], count)
         yield seconds
         yield done
+
+
+def _by_reason(name: str, meaning: str, counts: Mapping[str, float]) -> Metric:
+    family = CounterMetricFamily(f"shardforge_{name}", meaning, labels=["reason"])
+    for reason, count in sorted(counts.items()):
+        family.add_metric([reason], count)
+    return family
 
 
 class MachineCollector(Collector):

@@ -32,7 +32,8 @@ from shardforge.sql.columnar.sharing import CopyService, SharedCopy
 from shardforge.sql.session.background_analysis import summarize
 from shardforge.sql.session.cluster.sharing import share
 from shardforge.sql.session.cluster.system_settings import read_settings
-from shardforge.sql.session.instance import Instance, PlanCache
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.subscriptions.workers import run_subscriptions

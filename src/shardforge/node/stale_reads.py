@@ -20,7 +20,8 @@ from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.shard.services import ShardServices
 from shardforge.sql.catalog.following import FollowerCatalog, defaults_of
-from shardforge.sql.session.instance import Instance, PlanCache
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.virtual import virtual_tables
 from shardforge.telemetry import Telemetry

@@ -253,14 +253,14 @@ class Scheduler:
     def yield_point(self) -> None:
         """See `yielding.yield_point`."""
         if self.now() > self.ends:
-            if self._is_on_stack():
+            if self.is_on_stack():
                 self._stop(None)
             else:
                 self.takes_long()
 
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
         """See `yielding.on_thread`."""
-        if self._pause is not None or not self._is_on_stack():
+        if self._pause is not None or not self.is_on_stack():
             self.takes_long()
             return function(*args)
         made: asyncio.Future[T] = asyncio.get_running_loop().run_in_executor(None, function, *args)
@@ -302,17 +302,18 @@ class Scheduler:
                 failure = error
 
     def _wait(self, awaited: Any) -> None:
-        if self._is_on_stack():
+        if self.is_on_stack():
             self._stop(awaited)
         elif awaited is not None:  # None only offers the others a turn
             self.takes_long()
             raise RuntimeError("an expression has to wait in work that is not preemptible")
 
-    def _is_on_stack(self) -> bool:
+    def is_on_stack(self) -> bool:
+        """See `yielding.may_wait`."""
         return self.running is not None and getcurrent() is self.running
 
     def _stop(self, awaited: Any) -> None:
-        """Let the others run, and go on when what is awaited is there. Requires: `_is_on_stack`."""
+        """Let the others run, and go on when what is awaited is there. Requires: `is_on_stack`."""
         assert self.running is not None, "only preemptible work stops"
         self.running.caller.switch([awaited, _STOPPED])
 

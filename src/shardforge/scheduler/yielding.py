@@ -77,6 +77,11 @@ def wait_here(work: Awaitable[T]) -> T:
     return _current().wait_here(work)
 
 
+def may_wait() -> bool:
+    """Whether the running work is preemptible, so that `wait_here` can stop it."""
+    return _current().is_on_stack()
+
+
 def on_thread(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, which lets the interpreter go, while the others run. Raises: as `yield_point`."""
     return _current().on_thread(function, *args)

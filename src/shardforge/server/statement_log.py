@@ -59,8 +59,12 @@ class StatementLog:
         query_id, text = counted_as(counted.text, planned=counted.executable is not None)
         identity = Identity(settings.user, session.database, query_id)
         tally = self.telemetry.statements.tally(identity, text, settings.search_path)
+        planned = counted.origin or counted
+        if planned.miss:
+            tally.misses[planned.miss] = tally.misses.get(planned.miss, 0) + 1
+            planned.miss = ""
         if counted is prepared:
-            (prepared if prepared.origin is None else prepared.origin).tally = tally
+            planned.tally = tally
         return tally
 
     def failed(self, session: Session, kind: str, error: DatabaseError) -> None:

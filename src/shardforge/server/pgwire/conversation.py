@@ -446,7 +446,7 @@ class Conversation:
             return
         known = self._known(text)
         if known is None or not self._run_now(known):
-            await yielding.preemptible(self._script(text))
+            await yielding.preemptible(self._script(text, known))
         await self.session.finish_implicit()
 
     async def _replication_command(self, text: str) -> None:
@@ -493,11 +493,11 @@ class Conversation:
         output.complete(outcome.tag)
         return True
 
-    async def _script(self, text: str) -> None:
+    async def _script(self, text: str, known: Prepared | None) -> None:
         """Run the statements of a text."""
         session, output = self.session, self.output
         empty = True
-        async for prepared in statements(session, text):
+        async for prepared in statements(session, text, known):
             if not empty:
                 self._statements += 1
             empty = False

@@ -21,6 +21,7 @@ from shardforge.server.web.rates import Series, series
 from shardforge.server.web.visitors import Visitor
 from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.session.cluster.activity import SAMPLES
+from shardforge.sql.session.cluster.statements import Statements
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
@@ -64,6 +65,7 @@ class Views:
     async def statements(self, visitor: Visitor) -> list[Json]:
         """The statements that have taken the most time."""
         watched = await self._as(visitor, _watched_statements)
+        misses = await Statements(visitor.instance).misses()
         total = sum(one.total for one in watched) or 1.0
         return [
             {
@@ -74,6 +76,7 @@ class Views:
                 "total_ms": 1000 * one.total,
                 "mean_ms": 1000 * one.total / one.calls,
                 "share": one.total / total,
+                "planned": dict(misses.get(one.identity, {})),
             }
             for one in sorted(watched, key=lambda one: -one.total)[:STATEMENTS_SHOWN]
         ]

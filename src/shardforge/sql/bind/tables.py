@@ -158,12 +158,11 @@ def _bind_default(shared: Shared, expression: str | Node, column: Column) -> Exp
 
 
 def _next_identity(shared: Shared, table: Table, column: Column) -> Expression:
-    for sequence in shared.catalog.sequences():
-        if sequence.owned_by == (table.id, column.id) and sequence.identity:
-            call = call_function(shared, _NEXTVAL, (Const(int(sequence.id), oids.REGCLASS),))
-            scope = Scope(shared)
-            return assign(scope, column, call, None)
-    raise shared.error(f'no owned sequence found for column "{column.name}"', "XX000")
+    sequence = shared.catalog.identity_sequence(table.id, column.id)
+    if sequence is None:
+        raise shared.error(f'no owned sequence found for column "{column.name}"', "XX000")
+    call = call_function(shared, _NEXTVAL, (Const(int(sequence.id), oids.REGCLASS),))
+    return assign(Scope(shared), column, call, None)
 
 
 @dataclass(slots=True)

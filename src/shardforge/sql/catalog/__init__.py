@@ -5,6 +5,6 @@ in its own transaction, so they commit or roll back with the data. After the com
 installs a new `snapshot` (`sharing`).
 
 A statement reads one snapshot from start to end. Two snapshots with different contents never share a version within a
-process, so plans can be cached by it. Table locks (`tablelocks`) keep DDL apart from a table's users. `keyspace` maps
+process. Table locks (`tablelocks`) keep DDL apart from a table's users. `keyspace` maps
 rows and index entries to keys.
 """

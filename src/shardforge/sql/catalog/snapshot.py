@@ -2,7 +2,7 @@
 
 A committed DDL makes a new snapshot with a higher `version`; a session's own uncommitted DDL is an overlay: the
 committed snapshot plus `changes`. No two snapshots with different contents ever have the same version in one
-process, so plans may be cached by it. Look-ups are dictionary look-ups.
+process. Look-ups are dictionary look-ups.
 
 Names resolve as in PostgreSQL: a session's temporary schema first (relations only), then pg_catalog, then the
 search path, unless the path names one of the two explicitly. Source: PostgreSQL 15, src/backend/catalog/namespace.c.
@@ -57,6 +57,10 @@ from shardforge.sql.types.registry import extension_type
 from shardforge.storedtypes import is_composite
 
 _versions = count(1)
+
+MAPS: Final = ("_by_name", "_databases", "_indexes", "_relations", "_roles", "_row_types", "_schema_names", "_schemas")
+SETS: Final = ("database", "extensions", "objects", "routines", "user_types")
+"""These attributes of a snapshot hold all its definitions. A change edits a copy of a map, and replaces a set."""
 
 PG_CATALOG: Final = 11
 PG_TOAST: Final = 99
@@ -152,6 +156,7 @@ class CatalogSnapshot:
         "base_version",
         "changes",
         "database",
+        "definitions_version",
         "extensions",
         "objects",
         "routines",
@@ -177,6 +182,8 @@ class CatalogSnapshot:
     ) -> None:
         self.version = next(_versions)
         self.base_version = self.version
+        self.definitions_version = self.version
+        """The version at the last DDL. New statistics leave it as it is."""
         self.database = database
         self.changes: tuple[Change, ...] = ()
         """The session's own uncommitted changes, when this is an overlay."""
@@ -222,7 +229,7 @@ class CatalogSnapshot:
         return copy
 
     def with_statistics(self, statistics: Mapping[int, TableStatistics], *, committed: bool) -> CatalogSnapshot:
-        """This snapshot with new statistics of some tables. It has a new version, so statements are planned again."""
+        """This snapshot with new statistics of some tables."""
         copy = self._copy()
         copy.statistics = self.statistics.renewed(statistics, self.table_by_id, committed=committed)
         if committed:
@@ -231,29 +238,15 @@ class CatalogSnapshot:
 
     def _copy(self) -> CatalogSnapshot:
         copy = CatalogSnapshot.__new__(CatalogSnapshot)
+        for name in self.__slots__:
+            setattr(copy, name, getattr(self, name).copy() if name in MAPS else getattr(self, name))
         copy.version = next(_versions)
-        copy.base_version = self.base_version
-        copy.database = self.database
-        copy.changes = self.changes
-        copy.statistics = self.statistics
-        copy.virtual = self.virtual
-        copy.extensions = self.extensions
-        copy.routines = self.routines
-        copy.objects = self.objects
-        copy.user_types = self.user_types
-        copy._relations = self._relations.copy()
-        copy._by_name = self._by_name.copy()
-        copy._indexes = self._indexes.copy()
-        copy._row_types = self._row_types.copy()
-        copy._schemas = self._schemas.copy()
-        copy._schema_names = self._schema_names.copy()
-        copy._databases = self._databases.copy()
-        copy._roles = self._roles.copy()
         copy._parts = None
         copy._referrers = None if self._referrers is None else self._referrers.copy()
         return copy
 
     def _apply(self, changes: Iterable[Change]) -> None:
+        self.definitions_version = self.version
         sets: dict[str, list[tuple[int, Any]]] = {}  # each of these is copied once, however many changes it has
         for kind, database_id, oid, descriptor in changes:
             if kind == "role":
@@ -390,6 +383,10 @@ class CatalogSnapshot:
         """The sequence with an oid."""
         found = self._relations.get(oid)
         return found if isinstance(found, SequenceDescriptor) else None
+
+    def identity_sequence(self, table_id: int, attnum: int) -> SequenceDescriptor | None:
+        """The sequence of an identity column."""
+        return next((one for one in self.sequences() if one.identity and one.owned_by == (table_id, attnum)), None)
 
     def relations(self) -> Iterator[StoredRelation]:
         """Every stored table, view and sequence of the database."""

@@ -5,7 +5,8 @@
 One regular expression splits a text into literals and what stands between them; nothing is parsed. Invariant: two texts
 of one template have the same tokens at the same places, except that literals of one kind have other values, so
 PostgreSQL's grammar makes the same tree of both. What is not plain is left alone, with the whole text: dollar quotes,
-parameters, E'' B'' X'' U&'', strings in several parts, nested comments, numbers with letters in them.
+parameters, B'' X'' U&'', E'' with other escapes than that of a backslash, strings in several parts, nested comments,
+numbers with letters in them.
 Source: PostgreSQL 17, src/backend/parser/scan.l (the scanner of libpg_query).
 """
 
@@ -41,10 +42,15 @@ _NUMBER = rf"""
     (?:[0-9]++(?:\.[0-9]*+)?+|\.[0-9]++)(?>(?:[eE][+-]?[0-9]++)?)(?![{_LETTER}0-9.$])
 """
 _STRING = rf"""
-    '(?:[^'\0\ud800-\udfff]++|'')*+'(?!{_SPACE}*')
+    (?:'(?:[^'\0\ud800-\udfff]++|'')*+' | [eE]'(?>(?:[^'\\\0\ud800-\udfff]++|''|\\\\)*)')(?!{_SPACE}*')
 """
 _tokens = re.compile(rf"({_BETWEEN})(?:({_NUMBER})|({_STRING})|;?{_SPACE}*\Z|([\s\S]+))", re.VERBOSE)
 _minus = re.compile(rf"-{_SPACE}*\Z")
+_BLANKS: Final = " \t\n\r\f\v"
+_COMMENT_MAX: Final = 2000
+_first_comments = re.compile(rf"(?:(?:--[^\n\r\0]*+[\n\r]|/\*(?:[^*/\0]++|\*(?!/)|/(?!\*))*\*/){_SPACE}*+)+")
+_last_comment = re.compile(r"/\*(?:[^*\n\r\0-]++|-(?!-))*\*/")
+"""With a line break or `--` in it, such an end could begin in a string or another comment, and hold SQL."""
 
 Value = int | str
 
@@ -55,6 +61,18 @@ class Literal:
 
     location: int
     minus: int
+
+
+def trimmed(text: str) -> str:
+    """A statement without the blanks and comments around it, and without its semicolon."""
+    text = text.strip(_BLANKS).removesuffix(";")
+    if text.startswith(("--", "/*")):
+        first = _first_comments.match(text, 0, _COMMENT_MAX)
+        text = text if first is None else text[first.end() :]
+    if text.endswith("*/"):
+        start = text.rfind("/*", -_COMMENT_MAX)
+        text = text[:start] if start > 0 and _last_comment.fullmatch(text, start) else text
+    return text.rstrip(_BLANKS)
 
 
 def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
@@ -80,7 +98,8 @@ def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
             values.append(found[1])
         elif string:
             parts.append(STRING)
-            values.append(string[1:-1].replace("''", "'"))
+            inside = string[1:-1] if string[0] == "'" else string[2:-1].replace("\\\\", "\\")
+            values.append(inside.replace("''", "'"))
         elif other:
             return None
     if not values or len(values) > LITERALS_MAX:
@@ -114,6 +133,14 @@ def literals(text: str) -> list[Literal]:
             at = -1 if minus is None else location - len(minus[0])
             found.append(Literal(location, at))
     return found
+
+
+def filled(template: str, values: tuple[Value, ...]) -> str:
+    """A text that has this template and these values."""
+    pieces = re.split(r"(\0.)", template)
+    for place, value in zip(range(1, len(pieces), 2), values, strict=True):
+        pieces[place] = "'" + str(value).replace("'", "''") + "'" if pieces[place] == STRING else str(value)
+    return "".join(pieces)
 
 
 def kinds(template: str) -> list[str]:

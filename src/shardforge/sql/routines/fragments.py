@@ -122,6 +122,8 @@ async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = A
             frame.host.access.check(plan.needs)
         context = Given(frame.context, tuple(frame.values))
         return plan.function((), context), plan.type
+    if not frame.host.is_fresh(plan.prepared):
+        plan = fragment.plan = _prepare_query(frame, fragment, plan.statement)
     found = await _run(frame, fragment, plan, 2)
     if len(found.columns) != 1:
         raise QueryError(f"query returned {len(found.columns)} columns", "42601")
@@ -146,7 +148,7 @@ async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Ro
         plan = source.plan = _prepare_query(frame, source, statement)
         if source.keyed:
             host = frame.host
-            plan.prepared = with_places(plan.prepared, host.catalog, host.search_path, host.access, host.prepare_parsed)
+            plan.prepared = with_places(plan.prepared, host.catalog, host.search_path, host.access, host.prepare_part)
     return await _run(frame, source, plan, most)
 
 
@@ -162,8 +164,9 @@ def with_places(
     query = with_keys(statement.node, catalog, search_path)
     if query is statement.node:
         return prepared
+    keys = query["SelectStmt"]["targetList"][len(statement.node["SelectStmt"].get("targetList", ())) :]
     try:
-        keyed = prepare(replace(statement, node=query), prepared.parameter_types, variables=prepared.variables)
+        keyed = prepare(replace(statement, node=query), prepared.parameter_types, prepared.variables, part=str(keys))
         if access is not None:
             access.check(keyed.needs)
     except QueryError:  # it has aggregates, or its user may not read the keys
@@ -253,6 +256,6 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
     for statement in statements:
         if next(iter(statement.node)) == "TransactionStmt":
             raise QueryError("EXECUTE of transaction commands is not implemented", "0A000")
-        prepared = frame.host.prepare_parsed(replace(checked(statement), offset=0), types, variables=variables)
+        prepared = frame.host.prepare_part(replace(checked(statement), offset=0), types, variables, part="")
         found = await collect(frame, prepared, values, most)
     return found

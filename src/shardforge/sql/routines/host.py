@@ -49,6 +49,15 @@ class Host(Protocol):
         catalog: CatalogSnapshot | None = None,
         variables: Variables | None = None,
     ) -> Any: ...
+    def prepare_part(
+        self,
+        statement: Statement,
+        declared_types: Sequence[int] = (),
+        variables: Variables | None = None,
+        *,
+        part: str | None,
+        lifts: bool = True,
+    ) -> Any: ...
     def is_fresh(self, prepared: Any) -> bool: ...
     def run_now(self, prepared: Any, params: Sequence[Any]) -> Any: ...
     async def run(

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
@@ -23,6 +22,7 @@ from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.channels import Channels
 from shardforge.sql.session.cluster.advisory_client import AdvisoryClient
 from shardforge.sql.session.info.sizes import Sizes
+from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process import Process
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.vectors.indexes import VectorIndexes
@@ -33,67 +33,9 @@ from shardforge.txn.membership import Membership
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.plan_cache.templates import Form
     from shardforge.sql.statistics.renewal import Renewer
     from shardforge.txn.past.store import PastStore
     from shardforge.txn.store import Store
-
-PlanKey = tuple[object, ...]
-
-
-SHARED_TEXT_MAX: Final = 1 << 20
-"""The plan of a longer statement is not looked for, and not kept: to hash 50 MB takes 25 ms."""
-
-
-class PlanCache:
-    """Prepared statements by text, types, catalog version and settings; the least recently used goes first.
-
-    The forms of templates (see `parameterize`) are kept beside them, under the same limit; 0: nothing is kept.
-    """
-
-    def __init__(self, size_max: int) -> None:
-        self.size_max = size_max
-        self._plans: OrderedDict[PlanKey, Prepared] = OrderedDict()
-        self._forms: OrderedDict[PlanKey, Form] = OrderedDict()
-
-    def __len__(self) -> int:
-        return len(self._plans)
-
-    def get(self, key: PlanKey) -> Prepared | None:
-        """The cached statement, now the most recently used."""
-        found = self._plans.get(key)
-        if found is not None:
-            self._plans.move_to_end(key)
-        return found
-
-    def put(self, key: PlanKey, prepared: Prepared) -> None:
-        """Keep `prepared`."""
-        if self.size_max == 0:
-            return
-        self._plans[key] = prepared
-        if len(self._plans) > self.size_max:
-            self._plans.popitem(last=False)
-
-    def form(self, key: PlanKey) -> Form | None:
-        """The cached form of a template, now the most recently used."""
-        found = self._forms.get(key)
-        if found is not None:
-            self._forms.move_to_end(key)
-        return found
-
-    def put_form(self, key: PlanKey, form: Form) -> None:
-        """Keep what is known of a template."""
-        if self.size_max == 0:
-            return
-        self._forms[key] = form
-        if len(self._forms) > self.size_max:
-            self._forms.popitem(last=False)
-
-    def clear(self) -> None:
-        """Forget all: the catalog has changed."""
-        self._plans.clear()
-        self._forms.clear()
 
 
 @dataclass(slots=True)

@@ -18,12 +18,12 @@ _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
 class Names:
     """A catalog, seen by one user."""
 
-    __slots__ = ("access", "catalog", "path", "settings_version", "temporary", "version")
+    __slots__ = ("access", "catalog", "path", "scope", "settings_version", "temporary", "version")
 
     def __init__(
         self,
         catalog: CatalogSnapshot,
-        settings_version: int,
+        settings: Settings,
         path: tuple[str, ...],
         access: Access | None,
         *,
@@ -31,7 +31,9 @@ class Names:
     ) -> None:
         self.catalog = catalog
         self.version: int = catalog.version
-        self.settings_version = settings_version
+        self.settings_version = settings.version
+        self.scope: tuple[object, ...] = (catalog.database.id, path, settings.binding)
+        """All that the meaning of a text depends on, but for the objects in the catalog."""
         self.path = path
         """search_path as it is searched."""
         self.access = access
@@ -56,4 +58,4 @@ def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> N
     if access is not None:
         access.path = searched
     temporary = catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session_id}") is not None
-    return Names(catalog, settings.version, searched, access, temporary=temporary)
+    return Names(catalog, settings, searched, access, temporary=temporary)

@@ -9,8 +9,9 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import free_later, yield_point
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.commands import dispatch
+from shardforge.sql.session.plan_cache.lookup import Request
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.shared_plans import prepare_shared
+from shardforge.sql.session.plan_cache.shared_plans import prepare_sent
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
@@ -28,9 +29,9 @@ class _Script(list[Statement]):
         free_later(self, TREE_WEIGHT)
 
 
-async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:
-    """The statements of a script, each prepared just before it runs."""
-    single = session.cached(text)
+async def statements(session: Session, text: str, cached: Prepared | None = None) -> AsyncIterator[Prepared]:
+    """The statements of a script, each prepared just before it runs. `cached`: the caller has found it already."""
+    single = cached or session.cached(text)
     if single is not None:
         yield single
         return
@@ -42,7 +43,7 @@ async def statements(session: Session, text: str) -> AsyncIterator[Prepared]:
         try:
             known = session.cached(statement.text) if len(parsed) > 1 and statement.marked is None else None
             own = text if len(parsed) == 1 else statement.text
-            prepared = known or prepare_shared(session, own, statement)
+            prepared = known or prepare_sent(session, Request(own, ()), statement)
         except QueryError as error:
             if error.position:
                 error.position += statement.offset  # the client knows the script as a whole

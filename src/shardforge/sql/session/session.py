@@ -27,21 +27,19 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
-from shardforge.sql.parse.literal_rows import is_long_change, marked
-from shardforge.sql.parse.statements import LONG_TEXT
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session import temporary
 from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.cursors import cursor_over, end_cursors, returned
 from shardforge.sql.session.info.introspection import Introspection
-from shardforge.sql.session.instance import SHARED_TEXT_MAX, Instance
+from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.outcome import FEW_ROWS, Outcome, Row, selected
-from shardforge.sql.session.plan_cache import parameterize, values_plans
+from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
+from shardforge.sql.session.plan_cache.lookup import Request, find
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
-from shardforge.sql.session.plan_cache.shared_plans import prepare_shared
-from shardforge.sql.session.plan_cache.statements import prepare_statement
+from shardforge.sql.session.plan_cache.shared_plans import prepare_sent, prepare_shared, prepare_unshared
 from shardforge.sql.session.process import NO_ORIGIN, Origin
 from shardforge.sql.session.repetition import repeated
 from shardforge.sql.session.replication.slots import SessionSlots
@@ -102,30 +100,40 @@ class Session(SessionState):
         cached = self.cached(text, declared_types)
         if cached is not None:
             return cached
+        if len(text) > COMMAND_TEXT_MAX:
+            takes_long()  # it will be planned, and each try would parse it
         statements = parse(text, with_literal_rows=True)
         if not statements:
             return None
         if len(statements) > 1:
             raise QueryError("cannot insert multiple commands into a prepared statement", "42601")
-        return prepare_shared(self, text, statements[0], declared_types)
+        return prepare_sent(self, Request(text, tuple(declared_types)), statements[0])
 
     def cached(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
         """The statement from the plan cache, by its text or without its literals."""
-        if self.overlay is not None or len(text) > SHARED_TEXT_MAX:
-            return None
-        plans, where = self.instance.plans, self.where()
-        found = plans.get((text, tuple(declared_types), where))
-        if found is None and not declared_types:
-            if len(text) > LONG_TEXT and is_long_change(text):
-                takes_long()  # or its first rows would be read twice
-            short = marked(text) if is_long_change(text) else None
-            if short is None:
-                found = parameterize.find(plans, text, where, self.settings)
-            else:
-                found = values_plans.find(self, text, short)
-        if found is not None:
-            self.instance.telemetry.plan_cache_hits_total += 1
-        return found
+        return find(self, Request(text, tuple(declared_types)))
+
+    def prepare_part(
+        self,
+        statement: Statement,
+        declared_types: Sequence[int] = (),
+        variables: Variables | None = None,
+        *,
+        part: str | None,
+        lifts: bool = True,
+    ) -> Prepared:
+        """A statement that another one runs, through the plan cache; see `Request`. A routine keeps its own plans."""
+        if part is None or variables is not None:
+            return self.prepare_parsed(statement, declared_types, variables=variables)
+        request = Request(statement.text, tuple(declared_types), part, lifts=lifts)
+        return prepare_shared(self, request, lambda: statement)
+
+    def prepare_again(self, prepared: Prepared) -> Prepared:
+        """The statement over the present catalog. It may be under way, so it gets no new constants to run with."""
+        if prepared.part is None:
+            return self.prepare_parsed(prepared.parsed(), prepared.declared_types, variables=prepared.variables)
+        request = Request(prepared.text, prepared.declared_types, prepared.part, lifts=False)
+        return prepare_shared(self, request, prepared.parsed)
 
     def prepare_parsed(
         self,
@@ -134,17 +142,9 @@ class Session(SessionState):
         catalog: CatalogSnapshot | None = None,
         variables: Variables | None = None,
     ) -> Prepared:
-        """A parsed statement, ready to run; over `catalog` when it is to be seen otherwise than it is."""
-        self.instance.telemetry.plan_cache_misses_total += 1
-        return prepare_statement(
-            statement,
-            declared_types,
-            catalog or self.catalog,
-            self.settings,
-            self.search_path,
-            dispatch.result_columns(statement.node, self, variables),
-            variables,
-        )
+        """A parsed statement with a plan of its own; over `catalog` when it is to be seen otherwise than it is."""
+        columns = dispatch.result_columns(statement.node, self, variables)
+        return prepare_unshared(self, statement, declared_types, catalog or self.catalog, columns, variables)
 
     # ------------------------------------------------------------ transactions
 
@@ -303,7 +303,7 @@ class Session(SessionState):
         short = executable.short
         if (short is None and executable.one_row is None) or self.instance.catalog.is_marked():
             return None
-        if self.past is not None and not self.past.ready_now(prepared):
+        if self.past is not None and not self.past.ready_now():
             return None
         if prepared.constants is not None:
             params = prepared.constants
@@ -381,7 +381,7 @@ class Session(SessionState):
         transaction = context.transaction = self.transaction()
         if past is None:
             transaction.begin_statement()
-        if prepared.locks or prepared.reads or prepared.needs or not self.is_fresh(prepared):
+        if prepared.locks or prepared.reads or prepared.needs or not self.is_current(prepared):
             prepared = await readiness.made_ready(self, prepared, transaction)
             executable = prepared.executable
             if executable is None:  # a rule was made meanwhile
@@ -415,13 +415,13 @@ class Session(SessionState):
                 return None
             if short is not None and (transaction is None or transaction.sees_newest):
                 rows = await short.read_latest(transaction, catalog, context, params)
-                return Outcome("SELECT", prepared.columns, rows=rows) if self.is_fresh(prepared) else None
+                return Outcome("SELECT", prepared.columns, rows=rows) if self.is_current(prepared) else None
             if one_row is None or self.read_only or not await one_row.lock(context, params):
                 return None
-            changed = one_row.try_change(context, params) if self.is_fresh(prepared) else None
+            changed = one_row.try_change(context, params) if self.is_current(prepared) else None
             return None if changed is None else _changed(prepared, changed)
         except QueryError:
-            if short is None or self.is_fresh(prepared):
+            if short is None or self.is_current(prepared):
                 raise
             return None  # the new row may have been too much for the old plan
         finally:

@@ -72,6 +72,8 @@ class SessionState(Process):
         self._modes = settings.modes
         """The settings that the transaction began with."""
         self._context: ExecContext | None = None
+        self._context_version = 0
+        """The version of the catalog at the last `context_for`."""
         self._catalog_functions: CatalogFunctions | None = None
         self._functions_for: Names | None = None
         self._known_names: Names | None = None
@@ -124,21 +126,27 @@ class SessionState(Process):
         return known
 
     def where(self) -> tuple[object, ...]:
-        """The state that the meaning of a text depends on, for the keys of cached plans."""
-        return (self.database, self.search_path, self.catalog.version, self.settings.binding)
+        """The state that the meaning of any text depends on, for the keys of compiled bodies."""
+        names = self.names()
+        return names.scope, names.catalog.definitions_version
 
     def is_fresh(self, prepared: Prepared) -> bool:
-        """Whether neither the catalog nor the settings have changed that a statement was bound to."""
-        return prepared.catalog_version == self.names().version and prepared.binding == self.settings.binding
+        """Whether neither the objects nor the settings have changed that a statement was bound to."""
+        names, known = self.names(), prepared.dependencies
+        return known.scope == names.scope and (known.checked == names.version or not known.broken_by(names.catalog))
+
+    def is_current(self, prepared: Prepared) -> bool:
+        """Whether it is fresh, and its context has the present catalog too: a row may name any object."""
+        return self._context_version == self.names().version and self.is_fresh(prepared)
 
     def refreshed(self, prepared: Prepared) -> Prepared:
         """`prepared`, made again when the catalog or the settings it was bound to have changed since.
 
         Raises ReshapedError when its result columns are no longer the same.
         """
-        if (prepared.executable is None and prepared.steps is None) or self.is_fresh(prepared):
+        if not prepared.has_plan or self.is_fresh(prepared):
             return prepared
-        again = self.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, variables=prepared.variables)
+        again = self.runner.prepare_again(prepared)
         if again.shape != prepared.shape:
             raise ReshapedError(prepared, again)
         return again
@@ -193,6 +201,7 @@ class SessionState(Process):
         if names.access is not None:
             names.access.check(prepared.needs)
         self.routines.bound = names.catalog.routines if self.overlay is None else None
+        self._context_version = names.version
         return self.context(names)
 
     def catalog_functions(self, names: Names | None = None) -> CatalogFunctions:

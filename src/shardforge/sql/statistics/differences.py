@@ -1,7 +1,7 @@
 """When a table needs a new sample, and whether that sample says anything new. PURE.
 
-New statistics make every statement of the database be planned again. So they are stored only if they could change a
-plan. The limits here lie above the noise of two samples of the same rows.
+Statistics are stored only if they could change a plan, and they end a kept plan only if that may have become bad.
+The limits here lie above the noise of two samples of the same rows.
 """
 
 from __future__ import annotations
@@ -78,15 +78,35 @@ def has_drifted(old: TableStatistics, new: TableStatistics) -> bool:
         return True
     if new.rows < _TINY:
         return False
+    columns = (_columns_differ(old.columns.get(attnum), found) for attnum, found in new.columns.items())
+    expressions = (
+        _columns_differ(old.indexes[oid].expressions.get(place), found)
+        for oid, index in new.indexes.items()
+        for place, found in index.expressions.items()
+    )
+    return _indexes_differ(old, new) or any(expressions) or any(columns)
+
+
+def outdates_plans(old: TableStatistics | None, new: TableStatistics | None) -> bool:
+    """Whether a plan that was estimated by the old statistics has to be made again."""
+    if old is new:
+        return False
+    if new is None or new.analyzed_us != (0 if old is None else old.analyzed_us):
+        return True
+    if old is None:
+        return new.rows >= _TINY  # any plan reads a tiny table quickly
+    resized = has_doubled(old.rows, new.rows) or has_doubled(new.rows, old.rows)
+    return resized or (new.rows >= _TINY and _indexes_differ(old, new))
+
+
+def _indexes_differ(old: TableStatistics, new: TableStatistics) -> bool:
     for oid, index in new.indexes.items():
         known = old.indexes.get(oid)
         if known is None or _shares_differ(known.share, index.share):
             return True
         if any(map(_counts_differ, known.distinct, index.distinct)):
             return True
-        if any(_columns_differ(known.expressions.get(place), found) for place, found in index.expressions.items()):
-            return True
-    return any(_columns_differ(old.columns.get(attnum), found) for attnum, found in new.columns.items())
+    return False
 
 
 def _counts_differ(old: float, new: float) -> bool:

@@ -16,7 +16,7 @@ def test_a_prepared_statement_is_planned_once_after_ddl() -> None:
             await client.ask(query("INSERT INTO t VALUES (1, 5)"))
             await client.ask(parse("SELECT a FROM t WHERE id = 1", "s") + SYNC)
             assert await client.ask(READ) == ["2", "T", "D 5", "C SELECT 1", "Z I"]
-            await client.ask(query("CREATE TABLE other (id int)"))
+            await client.ask(query("ALTER TABLE t ADD b int"))
             assert await client.ask(READ) == ["2", "T", "D 5", "C SELECT 1", "Z I"]
             planned = node.telemetry.plan_cache_misses_total
             for _ in range(3):
@@ -46,14 +46,14 @@ def test_what_fetch_and_execute_return_is_what_they_name_now() -> None:
 async def test_execute_plans_once_after_ddl() -> None:
     async with running_node() as node:
         session, planned = session_of(node), []
-        await run(session, "PREPARE p AS SELECT 1")
-        await run(session, "CREATE TABLE other (id int)")
+        await run(session, "CREATE TABLE t AS SELECT 1 AS a")
+        await run(session, "PREPARE p AS SELECT a FROM t")
+        await run(session, "ALTER TABLE t ADD b int")
         for _ in range(3):
             before = node.telemetry.plan_cache_misses_total
             assert await run(session, "EXECUTE p") == [(1,)]
             planned.append(node.telemetry.plan_cache_misses_total - before)
-        assert planned[0] > 1
-        assert planned[1:] == [1, 1], "only EXECUTE itself"
+        assert planned == [1, 0, 0]
 
 
 def test_what_a_template_depends_on_is_seen() -> None:

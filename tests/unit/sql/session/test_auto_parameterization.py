@@ -23,6 +23,7 @@ TABLE = (
     ("text", "values"),
     [
         ("SELECT 1", (1,)),
+        (r"SELECT e'x', E'a\\''b\\\\'", ("x", "a\\'b\\\\")),
         ("SELECT 1 ; \n", (1,)),
         ("select a1, b2.c3 from t4 where x=-5", (5,)),
         ("SELECT 2147483647, 2147483649, 9223372036854775807", (2**31 - 1, 2**31 + 1, 2**63 - 1)),
@@ -46,7 +47,7 @@ def test_plain_literals_are_lifted(text: str, values: tuple[Any, ...]) -> None:
     [
         "SELECT a FROM t",
         "SELECT 1, E'a\\'b'",
-        "SELECT 1, e'x'",
+        "SELECT 1, e'\\n'",
         "SELECT 1, B'01', X'ff', N'x'",
         "SELECT 1, U&'\\0041'",
         'SELECT 1, U&"\\0041"',
@@ -163,8 +164,8 @@ async def outcome(session: Session, sql: str) -> Any:
         ("SELECT 1::int2", "SELECT 70000::int2", False),
         ("SELECT h FROM t WHERE h = 1.5", "SELECT 1e300::real", False),
         ("SELECT 'NaN'::float8", "SELECT '1.5'::float8", True),
-        ("UPDATE t SET c = 1.5 WHERE a = 1 RETURNING c", "UPDATE t SET c = 99999.5 WHERE a = 2 RETURNING c", True),
-        ("UPDATE t SET e = 'abc' WHERE a = 1 RETURNING e", "UPDATE t SET e = 'abcde' WHERE a = 2 RETURNING e", True),
+        ("UPDATE t SET c = 1.5 WHERE a = 1 RETURNING c", "UPDATE t SET c = 99999.5 WHERE a = 2 RETURNING c", False),
+        ("UPDATE t SET e = 'abc' WHERE a = 1 RETURNING e", "UPDATE t SET e = 'abcde' WHERE a = 2 RETURNING e", False),
         ("UPDATE t SET e = 'abc' WHERE a = 1 RETURNING e", "UPDATE t SET e = 'x' WHERE a = 2 RETURNING e", True),
         ("UPDATE t SET g = '1 h' WHERE a = 1 RETURNING g", "UPDATE t SET g = '2 d' WHERE a = 1 RETURNING g", True),
         ("INSERT INTO t (a, f) VALUES (1, 2)", "INSERT INTO t (a, f) VALUES (77, -6)", True),

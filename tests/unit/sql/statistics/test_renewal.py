@@ -71,7 +71,7 @@ async def test_rows_count_when_they_are_committed() -> None:
         assert await rows_after(node) == 500
 
 
-async def test_plans_are_kept_unless_the_values_have_changed() -> None:
+async def test_plans_are_kept_until_the_table_has_doubled() -> None:
     async with running_node(RENEWING) as node:
         before, session = await renewed(node, f"{TABLE}; {rows(1, 500)}"), session_of(node)
         prepared = session.prepare("SELECT count(*) FROM t WHERE kind = 1")
@@ -83,6 +83,8 @@ async def test_plans_are_kept_unless_the_values_have_changed() -> None:
         after = await renewed(node, "UPDATE t SET kind = id")
         assert after is not None
         assert after.columns[2].distinct == 500
+        assert session.is_fresh(prepared)
+        await renewed(node, rows(501, 1200))
         assert session.refreshed(prepared) is not prepared
 
 

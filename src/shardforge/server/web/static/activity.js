@@ -11,6 +11,8 @@ export function showStatements(statements) {
     const [user, database] = one.identity;
     const mean = `${duration(one.mean_ms / 1000)} each`;
     const facts = [counted(one.calls, "call"), mean, counted(one.rows, "row"), `${user} in ${database}`];
+    const planned = Object.entries(one.planned).map(([reason, times]) => `${reason} ${times}`);
+    if (planned.length) facts.push(`plans made: ${planned.join(", ")}`);
     setText($(".quiet", row), facts.join(" · "));
     setText($(".total", row), duration(one.total_ms / 1000));
     $("meter", row).value = one.share;

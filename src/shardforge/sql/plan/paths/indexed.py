@@ -114,6 +114,10 @@ def _assumed(given: Any, wanted: Any) -> set[int] | None:
     """The parameters in `given` that must be constants for it to be `wanted`; None when nothing makes it so."""
     if isinstance(given, tree.Param) and isinstance(wanted, tree.Const) and given.type == wanted.type:
         return {given.index}
+    if isinstance(given, tree.ArrayExpr) and isinstance(wanted, tree.ArrayExpr):
+        missing = len(given.elements) - len(wanted.elements)
+        if 0 < missing < len(wanted.elements):  # a template repeats the last value of a list
+            return _assumed(given.elements, wanted.elements + wanted.elements[-1:] * missing)
     if isinstance(given, tuple) and isinstance(wanted, tuple) and len(given) == len(wanted):
         pairs = list(zip(given, wanted, strict=True))
     elif type(given) is type(wanted) and (names := walk.field_names(type(given))) is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -10,6 +11,7 @@ from shardforge.shard.calls import NOTHING
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.statement_figures import Figures, Identity, summed
+from shardforge.versions import ClusterVersion
 
 
 class Counted(NamedTuple):
@@ -33,6 +35,14 @@ class Statements:
         shown = [one if may_watch(one.identity.user) else _hidden(one) for one in each(sums)]
         return Counted(shown, sum(one.evictions for one in found), max(one.reset_us for one in found))
 
+    async def misses(self) -> dict[Identity, Counter[str]]:
+        """How often each statement was planned, by the reason."""
+        sums: dict[Identity, Counter[str]] = {}
+        for process in await _MISSES.ask_all(self._instance, None):
+            for identity, misses in each(process):
+                sums.setdefault(identity, Counter()).update(misses)
+        return sums
+
     async def reset(self, which: Identity) -> None:
         """Forget the statements that agree with `which` wherever that is not empty."""
         await _RESET.ask_all(self._instance, which)
@@ -46,6 +56,11 @@ async def _counted(instance: Instance, _: None) -> Counted:
     table = instance.telemetry.statements
     statements = [tally.figures() for tally in each(list(table.tallies.values())) if tally.calls]
     return Counted(statements, table.evictions, table.reset_us or instance.started_us)
+
+
+async def _misses(instance: Instance, _: None) -> list[tuple[Identity, dict[str, int]]]:
+    tallies = list(instance.telemetry.statements.tallies.values())
+    return [(tally.identity, tally.misses) for tally in each(tallies) if tally.misses]
 
 
 async def _reset(instance: Instance, which: Identity) -> bool:
@@ -64,4 +79,5 @@ async def _reset(instance: Instance, which: Identity) -> bool:
 
 _COUNTED: Final = Question("statements", NOTHING, Counted, _counted)
 _RESET: Final = Question("reset_statements", Identity, bool, _reset)
-QUESTIONS: Final = (_COUNTED, _RESET)
+_MISSES: Final = Question("plan_misses", NOTHING, list[tuple[Identity, dict[str, int]]], _misses, ClusterVersion.V0_4)
+QUESTIONS: Final = (_COUNTED, _MISSES, _RESET)

@@ -15,6 +15,7 @@ from shardforge.scheduler.yielding import preemptible
 from shardforge.shard.calls import Method
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.membership import Membership
+from shardforge.versions import OLDEST, ClusterVersion
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -26,9 +27,14 @@ class Question(Generic[A, R]):
     """A method with the function by which each instance answers it."""
 
     def __init__(
-        self, name: str, takes: type[A], gives: type[R], answer: Callable[[Instance, A], Coroutine[Any, Any, R]]
+        self,
+        name: str,
+        takes: type[A],
+        gives: type[R],
+        answer: Callable[[Instance, A], Coroutine[Any, Any, R]],
+        since: ClusterVersion = OLDEST,
     ) -> None:
-        self.method = Method(f"session.{name}", takes, gives, ANSWER_SECONDS)
+        self.method = Method(f"session.{name}", takes, gives, ANSWER_SECONDS, since=since)
         self._answer = answer
 
     def serve(self, instance: Instance, membership: Membership) -> None:
@@ -47,9 +53,11 @@ class Question(Generic[A, R]):
         return [await self._answer(instance, argument), *others.values()]
 
     async def ask_others(self, instance: Instance, argument: A) -> list[R]:
-        """The answers of the other processes."""
+        """The answers of the other processes; none while some of them may not know the question."""
         membership = instance.membership
-        return [] if membership is None else list((await membership.gather(self.method, argument)).values())
+        if membership is None or not instance.store.coordinator.access.host.gate.allows(self.method.since):
+            return []
+        return list((await membership.gather(self.method, argument)).values())
 
     async def ask_home(self, instance: Instance, process_id: int, argument: A) -> R | None:
         """The answer of a session's process; None if there is no such process, or it does not answer."""

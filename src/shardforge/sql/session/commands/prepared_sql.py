@@ -37,7 +37,7 @@ async def prepare(session: SessionState, node: Node, prepared: Prepared, params:
     environment = _environment(session, prepared.text)
     types = [resolve_type_name(item["TypeName"], environment)[0] for item in node.get("argtypes", [])]
     inner = replace(prepared.statement, node=node["query"])
-    session.prepared[node["name"]] = replace(session.runner.prepare_parsed(inner, types), by_sql=True)
+    session.prepared[name] = replace(session.runner.prepare_part(inner, types, part="query", lifts=False), by_sql=True)
     return Outcome("PREPARE")
 
 
@@ -107,10 +107,9 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
         raise TransactionError("DECLARE CURSOR can only be used in transaction blocks", "25P01")
     if name in session.cursors:
         raise QueryError(f'cursor "{name}" already exists', "42P03")
-    inner = await prepare_locked(
-        session, replace(prepared.statement, node=node["query"]), prepared.parameter_types, prepared.variables
-    )
-    inner = with_places(inner, session.catalog, session.search_path, session.access, session.runner.prepare_parsed)
+    query = replace(prepared.statement, node=node["query"])
+    inner = await prepare_locked(session, query, prepared.parameter_types, prepared.variables, part="query")
+    inner = with_places(inner, session.catalog, session.search_path, session.access, session.runner.prepare_part)
     outcome = await session.runner.run(inner, params, AS_FETCHED)
     source = RowSource(inner.columns or (), outcome.batches or once(outcome.rows or []))
     if inner.executable is None or not inner.executable.has_effects:

@@ -83,7 +83,8 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
         outcome = await changefeed.open_feed(session, node, feed)
         return _copy_out(session.settings, outcome, changefeed.COLUMNS, form)
     form, query, relation, known = _what_to_copy(session, node)
-    inner = await prepare_locked(session, replace(prepared.statement, node=query))
+    part = str(query) if relation else "query"  # the query of a table follows from the catalog, not from the text
+    inner = await prepare_locked(session, replace(prepared.statement, node=query), part=part)
     if inner.columns is None:
         into = query.get("SelectStmt", {}).get("intoClause")
         if into is not None:
@@ -319,7 +320,8 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
     if "whereClause" in node:
         insert["copyCondition"] = node["whereClause"]
     types = [by_name[name].type_oid for name in names]
-    inner = session.runner.prepare_parsed(replace(prepared.statement, node={"InsertStmt": insert}), types)
+    statement = replace(prepared.statement, node={"InsertStmt": insert})
+    inner = session.runner.prepare_part(statement, types, part=str(names), lifts=False)
     context = session.context_for(inner)
     context.transaction = session.transaction()
     context.transaction.begin_statement()
@@ -347,7 +349,7 @@ async def create_table_as(session: SessionState, node: Node, prepared: Prepared,
             raise QueryError("prepared statement is not a SELECT", "42809")
     context = session.context()
     context.transaction = session.transaction()
-    inner = await prepare_locked(session, replace(statement, node=query), types, variables)
+    inner = await prepare_locked(session, replace(statement, node=query), types, variables, part=None)
     if inner.columns is None:
         raise QueryError("the query of CREATE TABLE AS has no result columns", "42601")
     exists_ok = node.get("if_not_exists", False)

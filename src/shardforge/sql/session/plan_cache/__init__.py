@@ -1,9 +1,9 @@
 """This package turns a parsed statement into a `Prepared` one, and shares plans among the sessions of a node.
 
-The session calls `shared_plans.prepare_shared`. `statements` binds and plans; `parameterize` turns literals into
-parameters, so that statements which differ only in their values share a plan. `values_plans` does the same for
-the rows of a long VALUES.
+`lookup` finds a plan in the `cache`, and `shared_plans` makes one that is missing. `statements` binds and plans.
+`parameterize` turns literals into parameters, so that statements which differ only in their values share a plan.
+`values_plans` does the same for the rows of a long VALUES.
 
-Invariants: a plan is bound to one catalog version and one set of binding settings, and both are part of its key in
-the cache. A statement over a transaction's uncommitted DDL is never shared.
+Invariant: a plan is made over a `recording` of the catalog, and runs only while its `dependencies` hold in the catalog
+of the session that runs it. That may be a catalog with uncommitted DDL (docs/design/plan-cache.md).
 """

@@ -15,26 +15,28 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement, tree, walk
 from shardforge.sql.bind.expressions.casts import depends_on_now
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.parse import Node, Statement, Value, kinds, lift, literals
-from shardforge.sql.parse.constants import INT4, INT8, NUMERIC, STRING
+from shardforge.sql.parse import Node, Statement, Value, kinds, literals, parse
+from shardforge.sql.parse.constants import INT4, INT8, NUMERIC, STRING, filled
 from shardforge.sql.plan.constants import constant_calls
 from shardforge.sql.plan.paths.indexed import needed_literals
 from shardforge.sql.session.commands.rules import rules_for
 from shardforge.sql.session.plan_cache.literal_nodes import LiteralNodes
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.statements import is_planned, planned
+from shardforge.sql.session.plan_cache.statements import planned
 from shardforge.sql.session.plan_cache.templates import Conversion, Form, TemplatePlan
 from shardforge.sql.session.plan_cache.tree_equality import compare, folded
 from shardforge.sql.types import oids
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
-    from shardforge.sql.session.instance import PlanCache, PlanKey
+    from shardforge.sql.session.plan_cache.lookup import Request
+    from shardforge.sql.session.plan_cache.recording import RecordingCatalog
     from shardforge.sql.session.settings.values import Settings
+    from shardforge.sql.session.state import SessionState
 
 _TYPES: Final[Mapping[str, int | None]] = {
     INT4: oids.INT4,
@@ -46,46 +48,35 @@ _ROUNDS_MAX: Final = 5
 """Attempts at finding out which literals have to stay in the text."""
 
 
-def find(plans: PlanCache, text: str, where: PlanKey, settings: Any) -> Prepared | None:
-    """The statement by the plan of its template, if there is one that its literals fit."""
-    lifted = lift(text)
-    if lifted is None:
-        return None
-    template, values = lifted
-    form = plans.form((template, where))
-    if form is None or form.kept is None:
-        return None
-    plan = form.plans.get(form.key(values))
-    return None if plan is None else plan.with_values(text, values, settings)
-
-
 def prepare(
-    plans: PlanCache,
-    statement: Statement,
-    where: PlanKey,
-    catalog: CatalogSnapshot,
-    settings: Settings,
-    search_path: tuple[str, ...],
+    session: SessionState, request: Request, statement: Statement, catalog: RecordingCatalog, path: tuple[str, ...]
 ) -> Prepared | None:
-    """A planned statement with parameters for its literals, and cached so; None when they must stay in its text.
-
-    Raises QueryError as binding the statement itself does.
-    """
-    lifted = lift(statement.text) if plans.size_max and is_planned(statement.node) else None
-    if lifted is None or rules_for(catalog, statement.node, search_path, replica=settings.replica) is not None:
+    """A planned statement with parameters for its literals, and cached so; None when they must stay in its text."""
+    lifted, settings, forms = request.lifted(), session.settings, session.instance.plans.forms
+    if lifted is None or rules_for(catalog, statement.node, path, replica=settings.replica) is not None:
         return None
     template, values = lifted
-    known = plans.form((template, where))
-    if known is not None and known.kept is None:
+    key = request.template_key(template, catalog.dependencies.scope)
+    form = forms.get(key)
+    if form is not None and form.kept is None and not form.dependencies.broken_by(session.catalog):
         return None
-    attempt = Parameterization(statement, template, values, catalog, settings, search_path)
-    prepared, form = attempt.prepare()
-    if form is not None:
-        if known is not None and known.kept == form.kept:
-            known.add(form)
-        else:
-            plans.put_form((template, where), form)
-    return prepared
+    plan = None if form is None else form.plan_for(values)
+    if plan is None or not session.is_fresh(plan.prepared):
+        is_padded = not request.part and len(literals(statement.text)) != len(values)
+        general = parse(filled(template, values))[0] if is_padded else statement
+        try:
+            kept, plan = Parameterization(general, template, values, catalog, settings, path).plan() or (None, None)
+        except (QueryError, RecursionError, _DependsOnNowError):
+            return None  # that says nothing of other values, and the statement's own text gives an error its position
+        form = forms.get(key)
+        if form is None or kept is None or form.kept != kept:
+            form = Form(kept, catalog.dependencies)
+            forms.put(key, form)
+        if plan is None:
+            return None
+        plan.prepared.part = request.part
+        form.add(values, plan)
+    return plan.with_values(statement.text, values, settings)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,30 +90,6 @@ class Parameterization:
     settings: Settings
     search_path: tuple[str, ...]
 
-    def prepare(self) -> tuple[Prepared, Form | None]:
-        """The statement, and what is now known of its template (None: nothing, for this value says nothing).
-
-        Raises QueryError as binding the statement itself does.
-        """
-        environment = self._environment([], None)
-        exact = bind_statement(self.statement.node, environment)
-        form = Form()
-        try:
-            plan = self._general(exact, form)
-        except RecursionError:
-            plan = None
-        except _DependsOnNowError:
-            return planned(self.statement, exact, environment), None
-        # The statement that shows the way runs by the plan of its successors.
-        prepared = None
-        if plan is not None:
-            prepared = plan.with_values(self.statement.text, self.values, self.settings)
-        if plan is None or prepared is None:
-            form.kept = None
-            return planned(self.statement, exact, environment), form if plan is None else None
-        form.plans[form.key(self.values)] = plan
-        return prepared, form
-
     def _environment(self, types: list[int | None], kept: set[int] | None) -> BindEnvironment:
         return BindEnvironment(
             catalog=self.catalog,
@@ -133,8 +100,9 @@ class Parameterization:
             kept_literals=kept,
         )
 
-    def _general(self, exact: tree.BoundStatement, form: Form) -> TemplatePlan | None:
-        """The plan for all values; says in `form` which literals it does not cover."""
+    def plan(self) -> tuple[tuple[int, ...], TemplatePlan] | None:
+        """The literals that have to stay, and the plan for any values of the others. Raises as binding does."""
+        exact: tree.BoundStatement | None = None
         nodes = LiteralNodes(literals(self.statement.text), self.values)
         kept: set[int] = set()
         for _ in range(_ROUNDS_MAX):
@@ -142,6 +110,7 @@ class Parameterization:
             kept |= set(range(len(self.values))) - negative.keys()
             if len(kept) == len(self.values):
                 return None
+            exact = exact or bind_statement(self.statement.node, self._environment([], None))
             environment = self._environment(self._declared(kept), set())
             try:
                 bound = bind_statement(node, environment)
@@ -156,9 +125,9 @@ class Parameterization:
             if not found.equal:
                 return None
             if not found.different:
-                form.kept = tuple(sorted(kept))
                 derived = {id(call): call for call in constant_calls(bound)} | found.conversions
-                return self._plan(bound, environment, conversions, tuple(derived.values()))
+                plan = self._plan(bound, environment, conversions, tuple(derived.values()))
+                return None if plan is None else (tuple(sorted(kept)), plan)
             kept |= found.different
         return None
 

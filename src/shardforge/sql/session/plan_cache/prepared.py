@@ -1,6 +1,4 @@
-"""A prepared statement. It is bound to one catalog version and one set of binding settings; a session that has
-moved on prepares again from the text.
-"""
+"""A prepared statement. A session prepares it again when its dependencies no longer hold."""
 
 from __future__ import annotations
 
@@ -15,6 +13,7 @@ from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
+from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.statement_tallies import Tally
 
@@ -31,8 +30,7 @@ class Prepared:
     parameter_types: tuple[int, ...]
     columns: tuple[OutputColumn, ...] | None
     executable: Executable | None
-    catalog_version: int
-    binding: tuple[Any, ...]
+    dependencies: Dependencies
     declared_types: tuple[int, ...] = ()
     by_sql: bool = False
     """Made by PREPARE rather than by the protocol."""
@@ -58,6 +56,43 @@ class Prepared:
     """Where its runs are counted, and those of the statements that share its plan."""
     reads: bool = False
     """Whether it reads at a snapshot; see `reads_rows`."""
+    part: str | None = None
+    """Which part of its text it is, such as the query of DECLARE; empty for the whole. None: its plan is not shared.
+
+    The text and the part together determine the tree.
+    """
+    miss: str = ""
+    """Why it had to be planned, until its tally has counted that."""
+
+    def for_statement(self, statement: Statement, constants: tuple[Any, ...] | None) -> Prepared:
+        """Another statement that runs by this one's plan. It is a hot path, on which `replace` takes too long."""
+        return Prepared(
+            statement,
+            self.kind,
+            self.parameter_types if constants is None else (),
+            self.columns,
+            self.executable,
+            self.dependencies,
+            self.declared_types,
+            False,
+            self.locks,
+            constants,
+            self.variables,
+            self.needs,
+            self.parameter_domains,
+            self.steps,
+            None,
+            (),
+            self.origin or self,
+            None,
+            self.reads,
+            self.part,
+        )
+
+    @property
+    def has_plan(self) -> bool:
+        """False for a command that the session carries out by itself."""
+        return self.executable is not None or self.steps is not None
 
     @property
     def node(self) -> dict[str, Any]:
@@ -85,8 +120,9 @@ class Prepared:
         return [(column.name, column.type) for column in self.columns or ()]
 
     def parsed(self) -> Statement:
-        """The statement with its whole tree, which an auto-parameterized one does not keep."""
-        return self.statement if self.constants is None else parse(self.text)[0]
+        """The statement with its whole tree, which it does not keep if it runs by another one's plan."""
+        borrowed = self.constants is not None or self.origin is not None
+        return parse(self.text)[0] if borrowed and not self.part else self.statement
 
 
 @dataclass(slots=True)

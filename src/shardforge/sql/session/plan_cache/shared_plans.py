@@ -1,28 +1,38 @@
-"""Which of a session's statements go into the node's plan cache, and in which form."""
+"""Makes the plans that the cache lacks, stores those that can be shared, and counts why each was needed."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import takes_long, wait_here
+from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
+from shardforge.shard.waiting import Signal
+from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import Statement, checked
-from shardforge.sql.session.instance import SHARED_TEXT_MAX
+from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.plan_cache import parameterize, values_plans
+from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
+from shardforge.sql.session.plan_cache.dependencies import Dependencies
+from shardforge.sql.session.plan_cache.lookup import Request, find
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.recording import RecordingCatalog
+from shardforge.sql.session.plan_cache.statements import is_planned, prepare_statement
 from shardforge.sql.session.state import SessionState
 
 _UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
 """A schema, column, object, function or table does not exist."""
+_COMMANDS: Final = frozenset({"transactionstmt", "variablesetstmt", "discardstmt", "unlistenstmt", "closeportalstmt"})
+"""Drivers and pools send these again and again, and nothing in them is bound."""
 
 
-def prepare_shared(
-    session: SessionState, text: str, statement: Statement, declared_types: Sequence[int] = ()
-) -> Prepared:
-    """The parsed statement of `text`, ready to run, and in the plan cache where it can be shared."""
+def prepare_sent(session: SessionState, request: Request, statement: Statement) -> Prepared:
+    """A client's statement that `find` has not found, ready to run."""
     try:
-        return _shared(session, text, checked(statement), declared_types)
+        return _prepare_missing(session, request, checked(statement))
     except QueryError as error:
         if session.past is not None and error.sqlstate in _UNDEFINED:
             session.past.check_names()
@@ -30,32 +40,111 @@ def prepare_shared(
             raise
     takes_long()
     wait_here(session.instance.catalog.catch_up())  # the client may have seen the definition at another node
-    return _shared(session, text, checked(statement), declared_types)
+    return _prepare_missing(session, request, checked(statement))
 
 
-def _shared(session: SessionState, text: str, statement: Statement, declared_types: Sequence[int]) -> Prepared:
-    if session.overlay is not None or len(text) > SHARED_TEXT_MAX:
-        return session.runner.prepare_parsed(statement, declared_types)
-    plans, where = session.instance.plans, session.where()
-    if not declared_types:
-        if statement.marked is None:
-            path = session.search_path
-            prepared = parameterize.prepare(plans, statement, where, session.catalog, session.settings, path)
-        elif known := values_plans.find(session, statement.text, statement.marked):
-            session.instance.telemetry.plan_cache_hits_total += 1
+def prepare_shared(session: SessionState, request: Request, parsed: Callable[[], Statement]) -> Prepared:
+    """A statement that another one runs, or whose plan is outdated."""
+    found = find(session, request) or _prepare_missing(session, request, parsed())
+    # The text of a part is that of the whole, so its tree could not be made again.
+    return found.for_statement(parsed(), found.constants) if found.part else found
+
+
+def prepare_unshared(
+    session: SessionState,
+    statement: Statement,
+    types: Sequence[int],
+    catalog: CatalogSnapshot,
+    columns: tuple[OutputColumn, ...] | None,
+    variables: Variables | None,
+) -> Prepared:
+    """A statement that does not go into the cache."""
+
+    def make(recording: RecordingCatalog, path: tuple[str, ...]) -> Prepared:
+        # The columns of a command and the fields of a variable come from the session's catalog.
+        recording.dependencies.complete = variables is None and is_planned(statement.node)
+        return prepare_statement(statement, types, recording, session.settings, path, columns, variables)
+
+    return _recorded(session, catalog, "unshared" if variables is None else "routine", make)
+
+
+def _prepare_missing(session: SessionState, request: Request, statement: Statement) -> Prepared:
+    cache, text = session.instance.plans, request.text
+    if not cache.size_max or len(text) > SHARED_TEXT_MAX or not is_planned(statement.node):
+        prepared = session.runner.prepare_parsed(statement, request.types)
+        if prepared.kind in _COMMANDS and len(text) <= COMMAND_TEXT_MAX:
+            cache.commands.put((text, request.types, session.database), prepared)
+        return prepared
+    if request.lifts and statement.marked and (known := values_plans.find(session, statement.text, statement.marked)):
+        session.instance.telemetry.plan_cache_hits_total += 1
+        return known
+    takes_long()  # a plan that is only tried would be thrown away after one slice
+    key, reason = _miss(session, request, statement)
+    if key in cache.under_way and may_wait():
+        wait_here(cache.under_way[key].wait())
+        if known := find(session, request):
             return known
-        else:
-            prepared = values_plans.prepare(session, statement, statement.marked)
-        if prepared is not None:
-            session.instance.telemetry.plan_cache_misses_total += 1
-            return prepared
-    prepared = session.runner.prepare_parsed(statement, declared_types)
-    if prepared.executable is not None or prepared.steps is not None or _is_plain(prepared):
-        plans.put((text, tuple(declared_types), where), prepared)
+    made = cache.under_way[key] = Signal()
+    try:
+        return _recorded(session, session.catalog, reason, partial(_plan_and_store, session, request, statement))
+    finally:
+        if cache.under_way.get(key) is made:
+            del cache.under_way[key]
+        made.send()
+
+
+def _miss(session: SessionState, request: Request, statement: Statement) -> tuple[object, str]:
+    """The key under which the statement's plan is expected, and why the cache has none that suits."""
+    cache, scope = session.instance.plans, session.names().scope
+    key = (request.lifts and statement.marked and values_plans.key(statement.marked, scope)) or request.text_key(scope)
+    former: Dependencies | None = None
+    if known := cache.plans.get(key):
+        former = known.dependencies
+    elif statement.marked is None and (lifted := request.lifted()):
+        key = request.template_key(lifted[0], scope)
+        if form := cache.forms.get(key):
+            plan = form.plan_for(lifted[1])
+            if plan is None:
+                return key, "literals"
+            former = plan.prepared.dependencies
+    if former is not None:
+        return key, former.broken_by(session.catalog) or "literals"
+    return key, "evicted" if cache.plans.has_evicted(key) or cache.forms.has_evicted(key) else "first"
+
+
+def _plan_and_store(
+    session: SessionState, request: Request, statement: Statement, catalog: RecordingCatalog, path: tuple[str, ...]
+) -> Prepared:
+    prepared = None
+    if statement.marked is None:
+        prepared = parameterize.prepare(session, request, statement, catalog, path)
+    elif request.lifts:
+        prepared = values_plans.prepare(session, statement, statement.marked, catalog, path)
+    if prepared is None:
+        prepared = prepare_statement(statement, request.types, catalog, session.settings, path)
+        prepared.part = request.part
+        session.instance.plans.plans.put(request.text_key(catalog.dependencies.scope), prepared)
     return prepared
 
 
-def _is_plain(prepared: Prepared) -> bool:
-    """Whether it begins or ends a transaction, and names nothing: clients send the same text again and again."""
-    statement = prepared.node.get("TransactionStmt")
-    return statement is not None and not statement.keys() & {"savepoint_name", "gid"}
+def _recorded(
+    session: SessionState,
+    catalog: CatalogSnapshot,
+    reason: str,
+    make: Callable[[RecordingCatalog, tuple[str, ...]], Prepared],
+) -> Prepared:
+    """What `make` prepares over a recording of the catalog and the search path. A plan is counted under `reason`."""
+    names, settings, clock = session.names(), session.settings, session.instance.clock
+    recording, began_ns = RecordingCatalog(catalog, names.scope), clock.monotonic_ns()
+    # The input functions of some types ask the settings for the catalog, as for '{t}'::regclass[].
+    functions = CatalogFunctions(recording, names.path, settings)
+    functions.access = names.access
+    usual, settings.catalog_now = settings.catalog_now, lambda: functions
+    try:
+        prepared = make(recording, names.path)
+    finally:
+        settings.catalog_now = usual
+    if prepared.has_plan:
+        (prepared.origin or prepared).miss = reason
+        session.instance.telemetry.planned(reason, (clock.monotonic_ns() - began_ns) / 1e9)
+    return prepared

@@ -1,7 +1,4 @@
-"""Prepared statements: text to something that can be run, through the node's plan cache.
-
-Statements over a session's own uncommitted DDL are not shared.
-"""
+"""Binds and plans a parsed statement."""
 
 from __future__ import annotations
 
@@ -24,6 +21,7 @@ from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
 from shardforge.sql.session.commands import rules
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.recording import RecordingCatalog
 from shardforge.sql.session.plan_cache.tables_used import reads_rows, tables_used
 from shardforge.sql.session.settings.values import Settings
 
@@ -48,7 +46,7 @@ def kind_of(node: dict[str, Any]) -> str:
 def prepare_statement(
     statement: Statement,
     declared_types: Sequence[int],
-    catalog: CatalogSnapshot,
+    catalog: RecordingCatalog,
     settings: Settings,
     search_path: tuple[str, ...],
     result_columns: tuple[OutputColumn, ...] | None = None,
@@ -76,8 +74,7 @@ def prepare_statement(
             tuple(types),
             result_columns,
             None,
-            catalog.version,
-            settings.binding,
+            catalog.dependencies,
             declared,
             variables=variables,
             parameter_domains=domains,
@@ -108,7 +105,7 @@ def _rewritten(
     inside: frozenset[tuple[int, str]],
 ) -> Prepared:
     """A statement in whose place the session carries out others."""
-    catalog, settings = environment.catalog, environment.settings
+    catalog, settings = _recording(environment), environment.settings
 
     def make(node: dict[str, Any], types: Sequence[int], inside: frozenset[tuple[int, str]]) -> Prepared:
         return prepare_statement(
@@ -128,8 +125,7 @@ def _rewritten(
         tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types),
         columns,
         None,
-        catalog.version,
-        settings.binding,
+        catalog.dependencies,
         declared,
         variables=environment.variables,
         needs=needs,
@@ -145,7 +141,7 @@ def planned(
     declared_types: tuple[int, ...] = (),
 ) -> Prepared:
     """A bound statement, ready to run."""
-    catalog = environment.catalog
+    catalog = _recording(environment)
     plan_ = plan(bound, catalog, replica=environment.settings.replica, off=environment.settings.planner_off)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
     executable, later_free = compile_plan(plan_, packed=environment.variables is None), None
@@ -159,8 +155,7 @@ def planned(
         types,
         plan_.columns,
         executable,
-        catalog.version,
-        environment.settings.binding,
+        catalog.dependencies,
         declared_types,
         locks=tables_used(parts, catalog, needs),
         variables=environment.variables,
@@ -169,6 +164,11 @@ def planned(
         later_free=later_free,
         reads=reads_rows(bound, parts),
     )
+
+
+def _recording(environment: BindEnvironment) -> RecordingCatalog:
+    assert isinstance(environment.catalog, RecordingCatalog), "a plan has to know what it depends on"
+    return environment.catalog
 
 
 def _below_domains(declared: Sequence[int], catalog: CatalogSnapshot) -> tuple[list[int], dict[int, int]]:

@@ -12,6 +12,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.bind.expressions.casts import depends_on_now
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.parse import Statement, Value
+from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.types.registry import input_function
 
@@ -61,47 +62,30 @@ class TemplatePlan:
             except DatabaseError:
                 return None
             constants = tuple(made)
-        base = self.prepared
-        return Prepared(
-            Statement(base.statement.node, text),
-            base.kind,
-            (),
-            base.columns,
-            base.executable,
-            base.catalog_version,
-            base.binding,
-            (),
-            False,
-            base.locks,
-            constants,
-            None,
-            base.needs,
-            base.parameter_domains,
-            None,
-            None,
-            (),
-            base,
-            None,
-            base.reads,
-        )
+        return self.prepared.for_statement(Statement(self.prepared.node, text), constants)
 
 
 @dataclass(slots=True)
 class Form:
     """The plans of a template: the literals that stay in the text (None: all), and plans by their values."""
 
-    kept: tuple[int, ...] | None = None
+    kept: tuple[int, ...] | None
+    dependencies: Dependencies
+    """While these hold, the same literals have to stay."""
     plans: dict[tuple[Value, ...], TemplatePlan] = field(default_factory=dict)
 
-    def key(self, values: tuple[Value, ...]) -> tuple[Value, ...]:
-        """Which plan values need."""
-        return tuple([values[index] for index in self.kept or ()])
+    def _key(self, values: tuple[Value, ...]) -> tuple[Value, ...]:
+        return tuple([values[index] for index in self.kept]) if self.kept else ()
 
-    def add(self, other: Form) -> None:
-        """Take over the plans of another form of the same template."""
+    def plan_for(self, values: tuple[Value, ...]) -> TemplatePlan | None:
+        """The plan that these values need. It may be outdated."""
+        return self.plans.get(self._key(values))
+
+    def add(self, values: tuple[Value, ...], plan: TemplatePlan) -> None:
+        """Keep the plan that was made for these values."""
         if len(self.plans) >= _VARIANTS_MAX:
             self.plans.clear()
-        self.plans.update(other.plans)
+        self.plans[self._key(values)] = plan
 
 
 class _Given:

@@ -15,31 +15,37 @@ from shardforge.sql.parse.literal_rows import Marked
 from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.session.commands.rules import rules_for
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.statements import is_planned, planned
+from shardforge.sql.session.plan_cache.statements import planned
 
 if TYPE_CHECKING:
+    from shardforge.sql.session.plan_cache.recording import RecordingCatalog
     from shardforge.sql.session.state import SessionState
+
+
+def key(marked: Marked, scope: object) -> tuple[object, ...] | None:
+    """The key of the statement's plan; None if it can share none."""
+    template = marked.template()
+    return None if template is None else (template, scope)
 
 
 def find(session: SessionState, text: str, marked: Marked) -> Prepared | None:
     """The statement by the plan of an earlier one, if there is one and it can read these cells."""
-    template = marked.template()
-    known = None if template is None else session.instance.plans.get((template, session.where()))
-    if known is None:
+    known = session.instance.plans.plans.get(key(marked, session.names().scope))
+    if known is None or not session.is_fresh(known):
         return None
     lists = [found for found in marked.lists.values() if isinstance(found, LongValues)]
     constants = tuple([reader.read(lists[place].cells, session.settings) for place, reader in known.cell_readers])
     if None in constants:
         return None
-    return replace(known, statement=Statement(known.node, text), constants=constants, origin=known)
+    return known.for_statement(Statement(known.node, text), constants)
 
 
-def prepare(session: SessionState, statement: Statement, marked: Marked) -> Prepared | None:
+def prepare(
+    session: SessionState, statement: Statement, marked: Marked, catalog: RecordingCatalog, path: tuple[str, ...]
+) -> Prepared | None:
     """The statement with its cells as parameters, and cached so; None when it cannot be. Raises as binding does."""
-    catalog, settings, path, template = session.catalog, session.settings, session.search_path, marked.template()
-    if template is None or not is_planned(statement.node):
-        return None
-    if rules_for(catalog, statement.node, path, replica=settings.replica) is not None:
+    settings, shared = session.settings, key(marked, catalog.dependencies.scope)
+    if shared is None or rules_for(catalog, statement.node, path, replica=settings.replica) is not None:
         return None
     environment = BindEnvironment(
         catalog=catalog, search_path=path, settings=settings, text=statement.text, cell_readers=[]
@@ -52,5 +58,5 @@ def prepare(session: SessionState, statement: Statement, marked: Marked) -> Prep
     places = {found.location: place for place, found in enumerate(marked.lists.values())}
     made = planned(Statement({next(iter(statement.node)): {}}, ""), bound, environment)
     made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in noted])
-    session.instance.plans.put((template, session.where()), made)
-    return replace(made, statement=Statement(made.node, statement.text), constants=constants, origin=made)
+    session.instance.plans.plans.put(shared, made)
+    return made.for_statement(Statement(made.node, statement.text), constants)

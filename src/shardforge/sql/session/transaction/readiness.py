@@ -33,7 +33,7 @@ async def made_ready(session: SessionState, prepared: Prepared, transaction: Tra
         draws = 1
         while True:
             snapshot = await transaction.read_timestamp()
-            if not session.is_fresh(prepared):
+            if not session.is_current(prepared):
                 prepared = await locked(session, prepared)
             if catalog.changed <= snapshot or draws == DRAWS_MAX:
                 break

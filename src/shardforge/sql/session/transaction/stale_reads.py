@@ -113,11 +113,9 @@ class Past:
                 hint=f"SET {LEVEL} = 'eventual' reads what this node holds, as it was {age_us / 1e6:.1f} seconds ago.",
             )
 
-    def ready_now(self, prepared: Prepared) -> bool:
+    def ready_now(self) -> bool:
         """Whether a statement of one key may be answered outside a transaction, at the timestamp of this moment."""
-        if self._instance.standby or not self._store.ready(self._age_us_max()):
-            return False
-        return prepared.catalog_version == self._catalog().version
+        return not self._instance.standby and self._store.ready(self._age_us_max())
 
     async def begin_statement(
         self, transaction: Transaction, prepared: Prepared, refreshed: Callable[[Prepared], Prepared]

@@ -19,12 +19,17 @@ async def _lock_tables(session: SessionState, prepared: Prepared) -> None:
 
 
 async def prepare_locked(
-    session: SessionState, statement: Statement, types: Sequence[int] = (), variables: Variables | None = None
+    session: SessionState,
+    statement: Statement,
+    types: Sequence[int] = (),
+    variables: Variables | None = None,
+    *,
+    part: str | None,
 ) -> Prepared:
     """A query inside another statement, with its tables locked: its columns stay what they are."""
     session.transaction()  # the locks end with it
     while True:
-        prepared = session.runner.prepare_parsed(statement, types, variables=variables)
+        prepared = session.runner.prepare_part(statement, types, variables, part=part)
         await _lock_tables(session, prepared)
         if session.is_fresh(prepared):
             return prepared
@@ -34,8 +39,7 @@ async def locked(session: SessionState, prepared: Prepared) -> Prepared:
     """Lock what the statement uses against DDL; prepared again when a DDL came first."""
     while True:
         await _lock_tables(session, prepared)
-        current = session.refreshed(prepared)
-        if current is prepared:
+        if not prepared.has_plan or session.is_current(prepared):
             return prepared
-        prepared = current
+        prepared = session.refreshed(prepared)
         session.context_for(prepared)  # its functions ask the newer catalog too

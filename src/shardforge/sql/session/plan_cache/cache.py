@@ -1,0 +1,63 @@
+"""The plans that the sessions of one process share."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from shardforge.shard.waiting import Signal
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.plan_cache.prepared import Prepared
+    from shardforge.sql.session.plan_cache.templates import Form
+
+T = TypeVar("T")
+
+SHARED_TEXT_MAX: Final = 1 << 20
+"""The plan of a longer statement is not looked for, and not kept: to hash 50 MB takes 25 ms."""
+COMMAND_TEXT_MAX: Final = 200
+COMMANDS_MAX: Final = 200
+_EVICTIONS_NOTED: Final = 10_000
+
+
+class Recent(Generic[T]):
+    """At most `size_max` values, of which the least recently used goes first."""
+
+    def __init__(self, size_max: int) -> None:
+        self._size_max = size_max
+        self._values: OrderedDict[Any, T] = OrderedDict()
+        self._evicted: set[int] = set()
+
+    def get(self, key: object) -> T | None:
+        """The value, now the most recently used."""
+        found = self._values.get(key)
+        if found is not None:
+            self._values.move_to_end(key)
+        return found
+
+    def put(self, key: object, value: T) -> None:
+        """Keep a value."""
+        self._values[key] = value
+        if len(self._values) > self._size_max:
+            if len(self._evicted) >= _EVICTIONS_NOTED:
+                self._evicted.clear()
+            self._evicted.add(hash(self._values.popitem(last=False)[0]))
+
+    def has_evicted(self, key: object) -> bool:
+        """Whether the key has lately had to make room."""
+        return hash(key) in self._evicted
+
+
+class PlanCache:
+    """A key has no version of the catalog. So a plan that is outdated stays until its successor takes its place."""
+
+    def __init__(self, size_max: int) -> None:
+        self.size_max = size_max
+        self.plans: Recent[Prepared] = Recent(size_max)
+        """By their texts."""
+        self.forms: Recent[Form] = Recent(size_max)
+        """By their templates."""
+        self.commands: Recent[Prepared] = Recent(min(size_max, COMMANDS_MAX))
+        """BEGIN, SET and their like. They are apart, so that ever new values and names push no plan out."""
+        self.under_way: dict[object, Signal] = {}
+        """The keys whose plans are being made."""

@@ -1,0 +1,84 @@
+"""The keys of a statement in the plan cache, and the search for its plan. Storing and finding use the same keys."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from shardforge.scheduler.yielding import takes_long
+from shardforge.sql.parse.constants import Value, lift, trimmed
+from shardforge.sql.parse.list_lengths import padded
+from shardforge.sql.parse.literal_rows import is_long_change, marked
+from shardforge.sql.parse.statements import LONG_TEXT, Statement
+from shardforge.sql.session.plan_cache import values_plans
+from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.state import SessionState
+
+_CURSOR_NAME: Final = re.compile(r'\Adeclare\s+(?:"[^"]*"|\w+)(?=\s)', re.IGNORECASE | re.ASCII)
+"""Drivers give each cursor a new name."""
+
+
+class Request:
+    """A statement whose plan is wanted."""
+
+    def __init__(self, text: str, types: tuple[int, ...], part: str = "", *, lifts: bool = True) -> None:
+        self.text = text
+        self.types = types
+        """Of its parameters, as the client has declared them."""
+        self.part = part
+        """See `Prepared.part`."""
+        self.lifts = lifts and not types
+        """Whether its literals may become parameters."""
+
+    def _significant(self) -> str:
+        text = trimmed(self.text)
+        return _CURSOR_NAME.sub("DECLARE", text) if self.part else text
+
+    def text_key(self, scope: object) -> tuple[object, ...]:
+        """The key of a plan that has the statement's own literals."""
+        return self._significant(), self.types, self.part, scope
+
+    def lifted(self) -> tuple[str, tuple[Value, ...]] | None:
+        """Its template and values, if it may share a plan with other values."""
+        found = lift(self._significant()) if self.lifts else None
+        return found if found is None or self.part else padded(found[0], found[1])
+
+    def template_key(self, template: str, scope: object) -> tuple[object, ...]:
+        """The key of its template's form."""
+        return template, self.part, scope
+
+
+def find(session: SessionState, request: Request) -> Prepared | None:
+    """The statement with a plan from the cache, if one suits the session's catalog."""
+    found = _find(session, request) if len(request.text) <= SHARED_TEXT_MAX else None
+    if found is not None:
+        session.instance.telemetry.plan_cache_hits_total += 1
+    return found
+
+
+def _find(session: SessionState, request: Request) -> Prepared | None:
+    cache, text = session.instance.plans, request.text
+    if len(text) <= COMMAND_TEXT_MAX:
+        command = cache.commands.get((text, request.types, session.database))
+        if command is not None:
+            return command
+    scope = session.names().scope
+    known = cache.plans.get(request.text_key(scope))
+    if known is not None and session.is_fresh(known):
+        # Comments often name the request that a statement serves, and monitoring must not show another one's.
+        return known if known.text in text else known.for_statement(Statement(known.node, text), None)
+    if request.lifts and is_long_change(text):
+        if len(text) > LONG_TEXT:
+            takes_long()  # or its first rows would be read twice
+        short = marked(text)
+        if short is not None:
+            return values_plans.find(session, text, short)
+    lifted = request.lifted()
+    if lifted is None:
+        return None
+    form = cache.forms.get(request.template_key(lifted[0], scope))
+    plan = None if form is None else form.plan_for(lifted[1])
+    if plan is None or not session.is_fresh(plan.prepared):
+        return None
+    return plan.with_values(text, lifted[1], session.settings)

@@ -1,0 +1,69 @@
+"""A snapshot of the catalog that notes what is read of it.
+
+It notes reads of the snapshot's dictionaries, below all methods. So a new method of the catalog, or a new look-up in
+the binder, needs no care. A name that was not found counts too, because a later object of that name would win.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, ValuesView
+from typing import Any
+
+from shardforge.sql.catalog.descriptors import Sequence, Table
+from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot
+from shardforge.sql.catalog.statistics import TableStatistics
+from shardforge.sql.session.plan_cache.dependencies import Dependencies
+
+
+class _RecordingMap(Mapping[Any, Any]):
+    __slots__ = ("_dependencies", "_map", "_name")
+
+    def __init__(self, catalog: CatalogSnapshot, name: str, dependencies: Dependencies) -> None:
+        self._map: dict[Any, Any] = getattr(catalog, name)
+        self._name = name
+        self._dependencies = dependencies
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        found = self._dependencies.entries[self._name, key] = self._map.get(key)
+        return default if found is None else found
+
+    def __getitem__(self, key: Any) -> Any:
+        self.get(key)
+        return self._map[key]
+
+    def _whole(self) -> dict[Any, Any]:
+        self._dependencies.listed[self._name] = self._map
+        return self._map
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._whole())
+
+    def __len__(self) -> int:
+        return len(self._whole())
+
+    def values(self) -> ValuesView[Any]:
+        return self._whole().values()
+
+
+class RecordingCatalog(CatalogSnapshot):
+    """Answers as its snapshot does, and collects the `dependencies` of one plan."""
+
+    __slots__ = ("_snapshot", "dependencies")
+
+    def __init__(self, snapshot: CatalogSnapshot, scope: tuple[object, ...]) -> None:
+        self._snapshot = snapshot
+        self.dependencies = found = Dependencies(snapshot, scope)
+        for name in CatalogSnapshot.__slots__:
+            setattr(self, name, _RecordingMap(snapshot, name, found) if name in MAPS else getattr(snapshot, name))
+        self._parts = self._referrers = None  # both are derived from the maps, and would hide that they are read
+
+    def statistics_of(self, table: Table) -> TableStatistics | None:
+        """The statistics by which the plan estimates a table."""
+        found = self.statistics.of(table)
+        self.dependencies.statistics[table.id] = table, found
+        return found
+
+    def identity_sequence(self, table_id: int, attnum: int) -> Sequence | None:
+        """The search reads all sequences. But a column has only one, so the others do not matter."""
+        found = self._snapshot.identity_sequence(table_id, attnum)
+        return None if found is None else self.sequence_by_id(found.id)
