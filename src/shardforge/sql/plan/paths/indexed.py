@@ -19,6 +19,8 @@ from shardforge.sql.plan.logical import substitute
 from shardforge.sql.types.base import STORED_TEXT
 
 _Shape = tuple[tuple[int, str, int, int], ...]
+_OF_ANOTHER_TABLE = -1_000_000
+"""No column has this number. The id of another table's column could be taken for a number in this one."""
 
 
 class _Table:
@@ -62,8 +64,8 @@ def numbered(columns: Sequence[tuple[ColumnId, int]], expression: Expression) ->
     numbers = dict(columns)
 
     def change(part: Any) -> Any:
-        if isinstance(part, tree.ColumnRef) and part.column in numbers:
-            return tree.ColumnRef(ColumnId(numbers[part.column]), part.type, part.typmod)
+        if isinstance(part, tree.ColumnRef):
+            return tree.ColumnRef(ColumnId(numbers.get(part.column, _OF_ANOTHER_TABLE)), part.type, part.typmod)
         return None
 
     return walk.rewrite(expression, change)  # type: ignore[no-any-return]
