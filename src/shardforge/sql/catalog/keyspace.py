@@ -104,6 +104,16 @@ def guard_of(index: Index) -> Index:
     return replace(index, number=index.constraint_oid, columns=columns)
 
 
+def ordering_parts(table: Table, index: Index) -> tuple[IndexColumn, ...]:
+    """The columns that can bound a span: the index's own, then the primary key's if every entry ends with them."""
+    if index.unique or index.primary or index.method != "btree":
+        return index.columns
+    primary = table.indexes[0]
+    if any(keys.is_shape(oid) for oid, _, _ in (*key_columns(table, index), *key_columns(table, primary))):
+        return index.columns
+    return index.columns + primary.columns
+
+
 class IndexSpace:
     """Keys of one index of one table."""
 
@@ -114,6 +124,8 @@ class IndexSpace:
         self._has_shapes = any(keys.is_shape(oid) for oid, _, _ in self.columns)
         self._number = storage_number(table)
         self._primary = key_columns(table, table.indexes[0])
+        self._all = self.columns + self._primary
+        """The columns of an entry that ends with the primary key."""
         ids = [] if index.inverted else [part.column_id for part in index.columns]
         shard_key = table.sharding.shard_key if table.sharding.kind == "colocated" else ()
         self.shard_key: tuple[int, ...] = shard_key if index.primary or set(shard_key) <= set(ids) else ()
@@ -167,7 +179,7 @@ class IndexSpace:
 
         `shard` are the shard key's values, if known. `not_null` leaves out NULLs of the next column. One span for each
         bucket of a hash index unless `equal` has all its columns; each is in index order. A NULL in `equal` finds
-        nothing, unless it `finds_null`.
+        nothing, unless it `finds_null`. The columns are those of `ordering_parts`.
         """
         if None in equal and not finds_null:
             return []
@@ -193,7 +205,7 @@ class IndexSpace:
 
     def _limits(self, equal: Values, low: Limit | None, high: Limit | None) -> list[tuple[Limit | None, Limit | None]]:
         """The limits, those of shapes once for each class of widths."""
-        following = self._following(equal)
+        following = next((place for place in self._places(equal, limited=False) if place >= len(equal)), None)
         if following is None or (low is None and high is None) or not keys.is_shape(self.columns[following][0]):
             return [(low, high)]
         low, high = low or Limit(-math.inf, True), high or Limit(math.nan, True)
@@ -208,10 +220,11 @@ class IndexSpace:
             )
         return found
 
-    def _following(self, equal: Values) -> int | None:
-        """The first column behind those that `equal` has values for."""
-        places = range(len(self.columns)) if self.kind != "colocated" else self._rest
-        return next((place for place in places if place >= len(equal)), None)
+    def _places(self, equal: Values, *, limited: bool) -> Sequence[int]:
+        """The columns behind a key's prefix. Those of the primary key count only where a limit is about them."""
+        own = len(self.columns)
+        count = len(self._all) if limited and len(equal) >= own else own
+        return range(count) if self.kind != "colocated" else [*self._rest, *range(own, count)]
 
     def spans_of_prefix(self, equal: Values, beginning: bytes) -> list[Span]:
         """The spans of entries whose first columns equal `equal` and whose next column, a bytea, has a prefix."""
@@ -229,8 +242,8 @@ class IndexSpace:
             if None in shard:
                 return []
             return [keys.colocated_prefix(shard, self._shard_oids, number, index)]
-        if len(equal) == len(self.columns):
-            bucket = keys.bucket_of(equal, [oid for oid, _, _ in self.columns])
+        if len(equal) >= len(self.columns):
+            bucket = keys.bucket_of(equal[: len(self.columns)], [oid for oid, _, _ in self.columns])
             return [hash_prefix(bucket, number, index)]
         return bucket_prefixes(number, index)
 
@@ -238,15 +251,15 @@ class IndexSpace:
         self, equal: Values, low: Limit | None, high: Limit | None, *, not_null: bool
     ) -> tuple[bytes, bytes | None]:
         """Start and end after the prefix; the end None is the prefix's own end."""
-        places = range(len(self.columns)) if self.kind != "colocated" else self._rest
+        limited = low is not None or high is not None
+        places = self._places(equal, limited=limited)
         fixed = [place for place in places if place < len(equal)]
-        columns = [self.columns[place] for place in fixed]
+        columns = [self._all[place] for place in fixed]
         base = keys.key_encoder(columns)([equal[place] for place in fixed]) if columns else b""
-        following = self._following(equal)
-        if following is None or (low is None and high is None and not not_null):
+        if len(fixed) == len(places) or not (limited or not_null):
             return base, prefix_end(base) if base else None
-        column = self.columns[following]
-        if column[1]:
+        following = places[len(fixed)]
+        if self._all[following][1]:
             low, high = high, low
         start, end = base + _VALUES_START, base + _VALUES_END
         if low is not None:
@@ -258,7 +271,7 @@ class IndexSpace:
         return start, end
 
     def _encoded(self, place: int, limit: Limit) -> bytes:
-        return keys.key_encoder(self.columns[place : place + 1 + len(limit.more)])([limit.value, *limit.more])
+        return keys.key_encoder(self._all[place : place + 1 + len(limit.more)])([limit.value, *limit.more])
 
     def whole(self) -> list[Span]:
         """Every entry of the index. Of a colocated one: everything with a shard key, to be sorted out by `owns`."""

@@ -1,4 +1,7 @@
-"""The path through each index: equalities on its first columns, then a range on the next one. Also unions of them."""
+"""The path through each index: equalities on its first columns, then a range on the next one. Also unions of them.
+
+The entries of an index that is not unique end with the primary key, so the range may also be on a column of that.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Index
-from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.keyspace import IndexSpace, ordering_parts
 from shardforge.sql.plan import costs
 from shardforge.sql.plan.accesses import Access, Bound, Match
 from shardforge.sql.plan.comparisons import EQUAL, GREATER_EQUAL, LESS_EQUAL, arms_of
@@ -126,6 +129,8 @@ class _IndexPaths:
     ) -> None:
         self._estimates, self._places, self._index, self._guard = context.estimates, places, index, guard
         self._table = places.scan.table
+        self._parts = ordering_parts(self._table, index)
+        self._numbers = places.of_parts(self._parts)
         self._statistics = context.estimates.of_index(self._table, index)
         self._rows = context.estimates.table_rows(self._table)
         self._implied: list[Expression] = []
@@ -146,22 +151,14 @@ class _IndexPaths:
 
     def spanned(self, terms: Sequence[Term]) -> Iterator[Path]:
         """The path through an ordered index."""
-        index, numbers = self._index, self._places.of_index(self._index)
+        index, own = self._index, len(self._index.columns)
         space = IndexSpace(self._table, index)
         shard = _shard_terms(space, terms)
         terms = [*(shard or ()), *terms]  # a key has one value of a column: any other term on it stays a condition
-        equal: list[Term] = []
-        for number in numbers:
-            match = next((term for term in terms if term.place == number and term.strategy == EQUAL), None)
-            if match is None:
-                break
-            equal.append(match)
-        ranged = [term for term in terms if len(equal) < len(numbers) and term.place == numbers[len(equal)]]
-        low = next((term for term in ranged if term.strategy > EQUAL), None)
-        high = next((term for term in ranged if term.strategy < EQUAL), None)
+        equal, low, high = _matched(self._numbers, own, terms)
         if (space.kind == "colocated" and shard is None) or (index.primary and not (equal or low or high or shard)):
             return
-        complete = len(equal) == len(numbers)
+        complete = len(equal) >= own
         point = complete and index.unique and not any(term.null for term in equal)
         taken = [*equal, *(term for term in (low, high) if term is not None), *(shard or ())]
         exact = {id(term.condition): term.condition for term in taken if term.exact}
@@ -179,10 +176,10 @@ class _IndexPaths:
         keys = math.prod(list_size(term.value) for term in equal if term.many)
         seeks = keys * access.spans
         if low is not None or high is not None:
-            seeks *= len(width_classes(index.columns[len(equal)].type_oid))
+            seeks *= len(width_classes(self._parts[len(equal)].type_oid))
         used = frozenset(id(condition) for condition in (*(term.condition for term in taken), *self._narrowing))
         guard = joined("and", (self._guard, *(term.guard for term in taken if term.guard is not None)))
-        entries = keys if point else self._entries(equal, taken[len(equal) :], keys)
+        entries = keys if point else self._entries(equal[:own], taken[min(len(equal), own) :], keys)
         yield Path(access, max(entries, 1.0), seeks, used, guard)
 
     def _entries(self, equal: Sequence[Term], others: Sequence[Term], keys: float) -> float:
@@ -201,7 +198,7 @@ class _IndexPaths:
     def _bound(self, term: Term | None, inclusive: int, space: IndexSpace, at: int) -> Bound | None:
         if term is None:
             return None
-        parts, numbers = self._index.columns, self._places.of_index(self._index)
+        parts, numbers = self._parts, self._numbers
         more: list[Expression] = []
         following = (
             () if space.kind == "colocated" else zip(term.more, numbers[at + 1 :], parts[at + 1 :], strict=False)
@@ -212,6 +209,26 @@ class _IndexPaths:
             more.append(value)
         of_right = isinstance(term.value, Edge) and term.value.of_right
         return Bound(term.value, term.strategy == inclusive or not term.exact, of_right, tuple(more))
+
+
+def _matched(numbers: Sequence[int], own: int, terms: Sequence[Term]) -> tuple[list[Term], Term | None, Term | None]:
+    """The equalities of the first places, and the lower and upper bound of the next one.
+
+    The places behind the index's `own` are the primary key's. They are taken only where single values lead to a bound.
+    """
+    equal: list[Term] = []
+    for number in numbers:
+        about = [term for term in terms if term.place == number]
+        if not about:
+            break
+        match = next((term for term in about if term.strategy == EQUAL), None)
+        if match is None:
+            low = next((term for term in about if term.strategy > EQUAL), None)
+            return equal, low, next((term for term in about if term.strategy < EQUAL), None)
+        if len(equal) >= own and (match.many or match.null):
+            break
+        equal.append(match)
+    return equal[:own], None, None
 
 
 def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:

@@ -104,7 +104,11 @@ class Places:
 
     def of_index(self, index: Index) -> list[int]:
         """The place of each column of an index."""
-        return [self._computed[part].number if part in self._computed else part.column_id for part in index.columns]
+        return self.of_parts(index.columns)
+
+    def of_parts(self, parts: Sequence[IndexColumn]) -> list[int]:
+        """The place of each of some columns of indexes."""
+        return [self._computed[part].number if part in self._computed else part.column_id for part in parts]
 
     def of(self, expression: Expression) -> Place | None:
         """The place that an expression stands for."""
