@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
+from functools import cache
 from itertools import chain
 from operator import is_not
 from typing import Any, TypeVar, cast, get_args
@@ -12,6 +13,7 @@ from typing import Any, TypeVar, cast, get_args
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression, Relation
+from shardforge.sql.bind.tree.node import KeepsFacts
 
 T = TypeVar("T")
 
@@ -38,29 +40,30 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 def nodes(value: Any) -> Iterator[Any]:
     """Every dataclass of the tree under `value`, itself first; descriptors of the catalog are not entered."""
     found: list[Any] = []
-    _collect(value, found)
+    _collect((value,), found)
     return chain.from_iterable(parts(found))  # what is done with them may take long too
 
 
-def _collect(value: Any, found: list[Any]) -> None:
-    try:
-        names = _BRANCHES[type(value)]
-    except KeyError:
-        names = _BRANCHES[type(value)] = _branches(type(value))
-    if names is not None:
-        found.append(value)
-        if not len(found) % 256:
-            yield_point()
-        for name in names:
-            if (inner := getattr(value, name)) is not None:
-                _collect(inner, found)
-    elif isinstance(value, _SEQUENCES):
-        for item in value:
-            if type(item) not in _LEAVES:
-                _collect(item, found)
+def _collect(values: Iterable[Any], found: list[Any]) -> None:
+    for value in values:
+        kind: Any = type(value)
+        if kind in _LEAVES:
+            continue
+        names = None if kind is tuple else branches(kind)
+        if names is not None:
+            found.append(value)
+            if not len(found) % 256:
+                yield_point()
+            for name in names:
+                inner = getattr(value, name)
+                if inner is not None:
+                    _collect(inner if type(inner) is tuple else (inner,), found)
+        elif isinstance(value, _SEQUENCES):
+            _collect(value, found)
 
 
-def _branches(kind: Any) -> tuple[str, ...] | None:
+@cache
+def branches(kind: Any) -> tuple[str, ...] | None:
     """The fields of a dataclass that may hold parts of a tree; None for any other type."""
     if not is_dataclass(kind):
         return None
@@ -71,26 +74,58 @@ def _branches(kind: Any) -> tuple[str, ...] | None:
     )
 
 
-_BRANCHES: dict[type, tuple[str, ...] | None] = {}
 _WITHOUT_NODES = re.compile(r"(?:\b(?:int|str|bool|None|ColumnId|Table|tuple|Mapping)\b|\W)+")
 """Annotations, which are text."""
 _SEQUENCES = (tuple, list)
 _LEAVES = frozenset((int, str, bool, float, bytes))
+_WITHOUT_FACTS = _LEAVES | {tree.Const, tree.Param}
+_NO_FACTS: tuple[frozenset[ColumnId], bool] = (frozenset(), False)
+_ASKED_MAX = 16
+"""So many items of a list are asked one by one for what they have kept. A longer list is walked, which yields."""
 
 
 def references(value: Any) -> set[ColumnId]:
     """Columns that expressions under `value` refer to, those of its own subqueries included."""
-    return {node.column for node in nodes(value) if isinstance(node, tree.ColumnRef)}
+    if type(value) is tree.ColumnRef:
+        return {value.column}
+    if not isinstance(value, _SEQUENCES) or len(value) > _ASKED_MAX:
+        return set(_facts(value)[0])
+    found: set[ColumnId] = set()
+    for item in value:
+        found.update((item.column,) if type(item) is tree.ColumnRef else _facts(item)[0])
+    return found
+
+
+def _facts(value: Any) -> tuple[frozenset[ColumnId], bool]:
+    """The columns under `value`, and whether it is volatile.
+
+    Only the expression that is asked keeps them. If all below it did, the memory would grow with its depth squared.
+    """
+    if value is None or type(value) in _WITHOUT_FACTS:
+        return _NO_FACTS
+    keeps = isinstance(value, KeepsFacts)
+    facts: tuple[frozenset[ColumnId], bool] | None = getattr(value, "facts", None) if keeps else None
+    if facts is None:
+        columns, volatile = set(), False
+        for node in nodes(value):
+            if type(node) is tree.ColumnRef:
+                columns.add(node.column)
+            elif type(node) is tree.Call and (node.volatile == "v" or node.retset):
+                volatile = True
+        facts = frozenset(columns), volatile
+        if keeps:
+            value.facts = facts
+    return facts
 
 
 def has(value: Any, *kinds: type) -> bool:
     """Whether a node of one of `kinds` is under `value`."""
-    return any(isinstance(node, kinds) for node in nodes(value))
+    return any(issubclass(kind, kinds) for kind in set(map(type, nodes(value))))
 
 
 def is_volatile(value: Any) -> bool:
     """Whether evaluating twice, or not at all, could show."""
-    return any(isinstance(node, tree.Call) and (node.volatile == "v" or node.retset) for node in nodes(value))
+    return type(value) is not tree.ColumnRef and _facts(value)[1]
 
 
 def has_set(value: Any) -> bool:
@@ -142,7 +177,8 @@ def replaced(value: Any, by_id: Mapping[int, Expression]) -> Any:
         items = tuple([replaced(item, by_id) for item in value])
         return items if any(a is not b for a, b in zip(items, value, strict=True)) else value
     updates = {}
-    for name in field_names(type(value)) or ():
+    kind: Any = type(value)
+    for name in branches(kind) or ():
         before = getattr(value, name)
         after = replaced(before, by_id)
         if after is not before:
@@ -157,9 +193,7 @@ def transformed(value: T, change: Callable[[Any], Any]) -> T:
         before: Any = value
         items = tuple([transformed(item, change) for some in parts(before) for item in some])
         return cast("T", items) if any(map(is_not, items, before)) else value
-    if kind not in _BRANCHES:
-        _BRANCHES[kind] = _branches(kind)
-    names = _BRANCHES[kind]
+    names = branches(kind)
     if names is None:
         return value
     yield_point()

@@ -104,16 +104,6 @@ def guard_of(index: Index) -> Index:
     return replace(index, number=index.constraint_oid, columns=columns)
 
 
-def ordering_parts(table: Table, index: Index) -> tuple[IndexColumn, ...]:
-    """The columns that can bound a span: the index's own, then the primary key's if every entry ends with them."""
-    if index.unique or index.primary or index.method != "btree":
-        return index.columns
-    primary = table.indexes[0]
-    if any(keys.is_shape(oid) for oid, _, _ in (*key_columns(table, index), *key_columns(table, primary))):
-        return index.columns
-    return index.columns + primary.columns
-
-
 class IndexSpace:
     """Keys of one index of one table."""
 
@@ -132,6 +122,7 @@ class IndexSpace:
         """The shard key's columns, when they lead the keys."""
         self._shard_oids = [column_of(table, attnum).type_oid for attnum in self.shard_key]
         self._rest = [place for place, attnum in enumerate(ids) if attnum not in self.shard_key]
+        self._told: frozenset[int] | None = None
         self.kind = "range" if table.sharding.kind == "range" else "colocated" if self.shard_key else "hash"
 
     # ---- entries ---------------------------------------------------------------------------------
@@ -164,6 +155,15 @@ class IndexSpace:
         return lambda values, shard: direct(values)
 
     # ---- spans -----------------------------------------------------------------------------------
+
+    def ordering_parts(self) -> tuple[IndexColumn, ...]:
+        """The columns that can bound a span: the index's own, then the primary key's if every entry ends with them."""
+        index = self.index
+        if index.unique or index.primary or index.method != "btree":
+            return index.columns
+        if self._has_shapes or any(keys.is_shape(oid) for oid, _, _ in self._primary):
+            return index.columns
+        return index.columns + self.table.indexes[0].columns
 
     def spans(
         self,
@@ -297,8 +297,10 @@ class IndexSpace:
 
     def tells(self, attnums: Iterable[int]) -> bool:
         """Whether an entry has the values of these columns, in its own key or in its row's. 0 is the row's key."""
-        told = (*self.told(), *IndexSpace(self.table, self.table.indexes[0]).told())
-        return set(attnums) <= {0, *(attnum for attnum, _ in told if attnum > 0)}
+        if self._told is None:
+            told = (*self.told(), *IndexSpace(self.table, self.table.indexes[0]).told())
+            self._told = frozenset((0, *(attnum for attnum, _ in told if attnum > 0)))
+        return self._told.issuperset(attnums)
 
     # ---- sorting out -----------------------------------------------------------------------------
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Index
 
 
@@ -41,7 +41,7 @@ class Search(NamedTuple):
     condition: Expression
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Access:
     """Which part of which index is read: its first columns equal `equal`, the next one lies between the bounds.
 

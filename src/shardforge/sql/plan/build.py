@@ -23,6 +23,7 @@ from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of, free_co
 from shardforge.sql.plan.materialize import keep_independent_parts
 from shardforge.sql.plan.nested_sets import one_set_deep
 from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.indexes import KnownPaths
 from shardforge.sql.plan.paths.partitions import is_empty
 from shardforge.sql.plan.paths.scans import read_table
 from shardforge.sql.plan.rules import Scope, apply_rules
@@ -53,6 +54,7 @@ class Builder:
         self.estimates = Estimates(catalog)
         self.changes = changes
         self._catalog, self._off = catalog, off
+        self._paths = KnownPaths()
         self._scope = Scope(statement, self.ids, catalog)
         self._ctes: dict[int, tuple[str, tuple[ColumnId, ...], float]] = {}
         """The label, the columns and the rows of each WITH query."""
@@ -78,7 +80,9 @@ class Builder:
     def _build(self, relation: Relation, want: Want) -> Node:
         self._effort -= 1
         # It is made anew each time, because as an attribute it would make a cycle that keeps the whole tree.
-        context = PlanContext(self._catalog, self.ids, self.estimates, self._off, self.build, self._effort <= 0)
+        context = PlanContext(
+            self._catalog, self.ids, self.estimates, self._paths, self._off, self.build, self._effort <= 0
+        )
         match relation:
             case tree.Scan():
                 return read_table(context, relation, [], want)

@@ -75,16 +75,24 @@ def _quick_function(proc: int, types: tuple[int, ...], result: int) -> Callable[
 def constant_calls(bound: tree.BoundStatement) -> list[tree.Call]:
     """Calls over nothing but parameters and constants, the outermost ones: known before the statement runs."""
     found: list[tree.Call] = []
-    _is_constant(bound, found)
+    if any(_is_over_param(node) for node in walk.nodes(bound) if type(node) is tree.Call):
+        _is_constant(bound, found)
     return found
+
+
+def _is_over_param(call: tree.Call) -> bool:
+    """Whether it may be a constant call with a parameter as an argument. Each of `constant_calls` has one in it."""
+    kinds = set(map(type, call.args))
+    return tree.Param in kinds and kinds <= {tree.Param, tree.Const, tree.Call} and _function(call) is not None
 
 
 def _is_constant(part: Any, found: list[tree.Call]) -> bool:
     """Whether it is constant as a whole; else constant calls in it are `found`."""
     if isinstance(part, (tree.Const, tree.Param)):
         return True
-    names = walk.field_names(type(part))
-    if names is None and type(part) is not tuple:
+    kind: Any = type(part)
+    names = walk.branches(kind)
+    if names is None and kind is not tuple:
         return False
     yield_point()
     if isinstance(part, tree.Call):
@@ -122,7 +130,7 @@ def with_constants(bound: B) -> tuple[B, DatabaseError | None, GivenConstants | 
         return bound, error, None
     if planning.nulls:
         bound = walk.replaced(bound, planning.nulls)
-    return bound, None, (GivenConstants(bound) or None) if planning.takes_params else None
+    return bound, None, (GivenConstants(bound) or None) if planning.computes_params or planning.nulls else None
 
 
 class GivenConstants:
@@ -170,7 +178,8 @@ class _Planning:
     def __init__(self, bound: tree.BoundStatement, params: Sequence[Any] | None = None) -> None:
         self._bound = bound
         self._params = params
-        self.takes_params = False
+        self.computes_params = False
+        """Whether it may have `constant_calls`."""
         self._needed: set[ColumnId] = set()
         """Columns that are asked for: the others are not computed."""
         self._sources: dict[ColumnId, Expression | None] = {}
@@ -185,8 +194,8 @@ class _Planning:
         match node:
             case tree.ColumnRef(column=column):
                 self._needed.add(column)
-            case tree.Param():
-                self.takes_params = True
+            case tree.Call():
+                self.computes_params = self.computes_params or _is_over_param(node)
             case tree.Scan(columns=columns) | tree.VirtualScan(columns=columns):
                 self._sources.update((column, None) for column, _ in columns)
             case tree.Project(outputs=outputs) | tree.ProjectSet(outputs=outputs):
@@ -245,7 +254,8 @@ class _Planning:
             case tree.Delete(source=source):
                 self._part((source, part.returning_expressions))
             case _:
-                for name in walk.field_names(type(part)) or ():
+                kind: Any = type(part)
+                for name in walk.branches(kind) or ():
                     self._part(getattr(part, name))
 
     def _columns(self, outputs: tuple[tuple[ColumnId, Any], ...]) -> None:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.costs import Want
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.logical import ColumnIds, Relation
 from shardforge.sql.plan.nodes import Node
+
+if TYPE_CHECKING:
+    from shardforge.sql.plan.paths.indexes import KnownPaths
 
 PATHS: Final = {
     "index_scans": "conditions become spans of indexes",
@@ -34,6 +37,7 @@ class PlanContext:
     catalog: CatalogSnapshot
     ids: ColumnIds
     estimates: Estimates
+    paths: KnownPaths
     off: frozenset[str]
     """The names of the rules and paths that the session has switched off."""
     build: Callable[[Relation, Want], Node]

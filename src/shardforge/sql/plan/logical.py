@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.bind.tree.node import tree_node
 
 T = TypeVar("T")
 Relation = Any
 """A `tree.Relation`, an `Apply` or a `Parameter`."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Apply:
     """The input's rows with one column more: the value of a subquery for each of them.
 
@@ -30,7 +31,7 @@ class Apply:
     reached: Expression | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Parameter:
     """The input's rows. The subquery's lazy column is an outer column for all of the input."""
 
@@ -234,7 +235,7 @@ def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
     return False
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Given:
     """Rows that the statement has already made: what RETURNING is over."""
 

@@ -6,11 +6,11 @@ operators of it, `explain` text. A node knows nothing of its parent, and its exp
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.bind.tree.node import plan_node, tree_node
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.plan.accesses import Access
@@ -20,7 +20,7 @@ Top: TypeAlias = tuple[Expression | None, Expression | None]
 """The LIMIT and the OFFSET above a sort."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Node:
     """A node of a plan."""
 
@@ -37,7 +37,7 @@ class Node:
 # ---------------------------------------------------------------- access to tables
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class TableScan(Node):
     """Rows of a table; `attnums` say what its columns are. Values in the access are over enclosing columns."""
 
@@ -63,7 +63,7 @@ class Rival(NamedTuple):
     """It takes over when it has no more than so many entries for each row that the scan has read."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Race(Node):
     """The rows of `scan`, until a rival turns out to have few entries beside those that the scan has read: then the
     rest by that one. `key` is the column of the rows' keys."""
@@ -75,7 +75,7 @@ class Race(Node):
     """Whether the rivals' entries are counted before the scan begins."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class NearestScan(Node):
     """Rows of a table among which are the first of a sort by distance.
 
@@ -90,7 +90,7 @@ class NearestScan(Node):
     top: tuple[Expression | None, Expression | None]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class VectorScan(Node):
     """The rows of `scan` that the NearestVectors above asks for: those that `index` has proposed, or all.
 
@@ -105,7 +105,7 @@ class VectorScan(Node):
     """The race that `scan` begins, if it has rivals."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class NearestVectors(Node):
     """Rows of the input among which are the first `top` of a sort by the distance of `vector` from `around`.
 
@@ -126,7 +126,7 @@ DISTANCE = ColumnId(-1)
 """See `NearestVectors.within`."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class VirtualTableScan(Node):
     """Rows of a catalog table; `positions` are its columns'."""
 
@@ -138,14 +138,14 @@ class VirtualTableScan(Node):
     """What is checked above it: it may tell which rows are needed."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ValuesScan(Node):
     """VALUES, or one empty row."""
 
     lists: tuple[tuple[Expression, ...], ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class FunctionScan(Node):
     """Set-returning functions side by side."""
 
@@ -154,7 +154,7 @@ class FunctionScan(Node):
     ordinality: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class CteScan(Node):
     """Rows of a CTE, or of the working table of a recursive one; `positions` are offsets in its rows."""
 
@@ -163,7 +163,7 @@ class CteScan(Node):
     positions: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class GivenRows(Node):
     """Rows that the operator above already has (RETURNING with subqueries)."""
 
@@ -171,7 +171,7 @@ class GivenRows(Node):
 # ---------------------------------------------------------------- rows one by one
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Filter(Node):
     """Rows for which the condition is true."""
 
@@ -179,7 +179,7 @@ class Filter(Node):
     condition: Expression
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Project(Node):
     """The outputs, computed."""
 
@@ -187,7 +187,7 @@ class Project(Node):
     outputs: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ProjectSet(Node):
     """The outputs, of which some are set-returning functions."""
 
@@ -195,7 +195,7 @@ class ProjectSet(Node):
     outputs: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Apply(Node):
     """A column more: a subquery's value for each row. `outer` are the columns that the subquery takes.
 
@@ -213,7 +213,7 @@ class Apply(Node):
     element_type: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Parameter(Node):
     """The input's rows. `value` is a lazy Apply over one row, whose column is an outer one for the input."""
 
@@ -221,7 +221,7 @@ class Parameter(Node):
     value: Node
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Branch(Node):
     """One of two plans for the same rows, by a condition that no row decides."""
 
@@ -230,7 +230,7 @@ class Branch(Node):
     otherwise: Node
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Choice(Node):
     """The first rows of an order, by whichever of two plans gets there. They take turns, each time with a larger
     budget of rows to read; `budget` is the first. `sorting` is the number of the plan that serves without a LIMIT."""
@@ -241,14 +241,14 @@ class Choice(Node):
     budget: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Materialize(Node):
     """Keeps the input's rows the first time, and gives them again each further time."""
 
     input: Node
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class LockRows(Node):
     """Locks each row's keys before passing it on."""
 
@@ -259,7 +259,7 @@ class LockRows(Node):
     policy: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Limit(Node):
     """LIMIT and OFFSET."""
 
@@ -272,7 +272,7 @@ class Limit(Node):
 # ---------------------------------------------------------------- joins
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class HashJoin(Node):
     """inner, left, full, semi or anti join by equal keys: the right side is kept in a hash table."""
 
@@ -284,7 +284,7 @@ class HashJoin(Node):
     condition: Expression | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class NestedLoop(Node):
     """Any join by any condition. With `lateral` the right side is run for each row of the left."""
 
@@ -310,7 +310,7 @@ class Hashed(NamedTuple):
     pace: float
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class IndexJoin(Node):
     """inner, left, semi or anti join by look-ups in an index: `scan.access` is over the left's columns."""
 
@@ -324,7 +324,7 @@ class IndexJoin(Node):
 # ---------------------------------------------------------------- many rows at once
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Aggregate(Node):
     """Grouping and aggregates, by hashing."""
 
@@ -337,7 +337,7 @@ class Aggregate(Node):
     """The keys by which the input comes: groups go out whenever these change."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Window(Node):
     """Window functions over one partitioning and order."""
 
@@ -348,7 +348,7 @@ class Window(Node):
     calls: tuple[tree.WindowCall, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Sort(Node):
     """ORDER BY; `top` is set when no more than that many rows are wanted."""
 
@@ -357,7 +357,7 @@ class Sort(Node):
     top: Top | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class TieSort(Node):
     """ORDER BY of rows that come by its first keys already: only the rows that are equal in these are sorted."""
 
@@ -366,7 +366,7 @@ class TieSort(Node):
     presorted: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Distinct(Node):
     """The first row of each distinct key (all columns when there is none)."""
 
@@ -375,7 +375,7 @@ class Distinct(Node):
     types: tuple[int, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Append(Node):
     """One input after the other, columns by position. With `keys`, inputs in that order are merged."""
 
@@ -383,7 +383,7 @@ class Append(Node):
     keys: tuple[tree.SortKey, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class SetOperation(Node):
     """UNION DISTINCT, INTERSECT and EXCEPT [ALL]."""
 
@@ -406,7 +406,7 @@ class CtePlan(NamedTuple):
     modifies: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class With(Node):
     """CTEs, each kept as rows, and the query that uses them."""
 
@@ -417,7 +417,7 @@ class With(Node):
 # ---------------------------------------------------------------- changes
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class RowValues:
     """Expressions over rows that a change has at hand. With subqueries, `plan` computes them over GivenRows."""
 
@@ -426,7 +426,7 @@ class RowValues:
     plan: Node | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class RowTests:
     """What policies or check options ask of rows, and the values of their conditions."""
 
@@ -434,7 +434,7 @@ class RowTests:
     values: RowValues
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Insert(Node):
     """INSERT; `returning` is a plan over GivenRows when it has subqueries."""
 
@@ -454,7 +454,7 @@ class Insert(Node):
     """Of what it makes of that row."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Update(Node):
     """UPDATE."""
 
@@ -469,7 +469,7 @@ class Update(Node):
     """Of the rows as they were, for MERGE."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Delete(Node):
     """DELETE."""
 
@@ -485,7 +485,7 @@ class Delete(Node):
 Modification = Insert | Update | Delete
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Merge(Node):
     """MERGE: see `tree.Merge`."""
 

@@ -10,12 +10,13 @@ Invariant: a node that this pass does not know gets the same columns, as values,
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import count
 from typing import Any, Final, NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.bind.tree.node import plan_node, tree_node
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.plan import nodes
@@ -31,14 +32,14 @@ CARRIED_MIN: Final = 3
 """Fewer columns are decoded sooner than their row is carried along."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class CarryingScan(nodes.TableScan):
     """A scan whose last column is the stored row. Only the columns `carried` will be read from that."""
 
     carried: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class StoredField:
     """A column of the stored row in `row`, by its position in the table's newest layout."""
 

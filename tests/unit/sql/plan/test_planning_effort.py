@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from shardforge.sql.bind import tree, walk
 from shardforge.sql.plan.build import Builder
+from shardforge.sql.plan.paths import indexes, terms
+from shardforge.sql.types import oids
 from tests.inprocess import run, running_node, session_of
 
 
@@ -28,3 +33,25 @@ async def test_nested_subqueries_are_planned_a_few_times_each(level: str, monkey
         built.clear()
         assert sorted(await run(session, query)) == [(n, n) for n in range(1, 6)]
     assert len(built) < 100 * depth
+
+
+async def test_paths_and_terms_are_made_once_for_a_scan_and_its_conditions(monkeypatch: pytest.MonkeyPatch) -> None:
+    paths, paths_of, found, terms_of = [], indexes._paths_of, [], terms._terms
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY, a int UNIQUE, b int)")
+        monkeypatch.setattr(indexes, "_paths_of", lambda x, p, c: paths.append((p.scan, *c)) or paths_of(x, p, c))
+        monkeypatch.setattr(terms, "_terms", lambda p, c: found.append((p.scan, c)) or terms_of(p, c))
+        await run(session, "EXPLAIN SELECT * FROM t x JOIN t y ON y.id = x.b WHERE x.a > 1 ORDER BY x.id LIMIT 5")
+    for made in (paths, found):
+        assert len({tuple(map(id, parts)) for parts in made}) == len(made) > 0
+
+
+def test_the_facts_that_an_expression_keeps_are_no_part_of_its_value() -> None:
+    first, second = (tree.ColumnRef(tree.ColumnId(column), oids.INT4) for column in (1, 2))
+    call, twin = (tree.Call(1, (first,), oids.INT4) for _ in range(2))
+    walk.references(call).clear()
+    assert (walk.references(call), walk.is_volatile(call)) == ({1}, False)
+    assert (call, hash(call), repr(call)) == (twin, hash(twin), repr(twin))
+    changed = replace(call, args=(second,), volatile="v")
+    assert (walk.references(changed), walk.is_volatile(changed)) == ({2}, True)

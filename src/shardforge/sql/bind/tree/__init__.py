@@ -6,6 +6,7 @@ node's inputs, or, in a lateral or correlated position, of an enclosing query (t
 tree and listed in the `outer` field of the node that crosses the boundary). Nothing here says how to execute.
 
     expressions.py  values    relations.py  what yields rows    changes.py  what writes them
+    node.py  how their classes are made
 
 Source: PostgreSQL 15, src/include/nodes/primnodes.h for the expression kinds; chapter 10 for resolution.
 """

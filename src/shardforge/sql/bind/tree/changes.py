@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TypeAlias
 
 from shardforge.sql.bind.tree.expressions import ColumnId, Const, Expression, Param
+from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.bind.tree.relations import Cte, OutputColumn, Query, Relation
 from shardforge.sql.catalog.descriptors import Index, Table
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class RowTest:
     """A test of a written row, from row security or from a view's check option.
 
@@ -23,7 +24,7 @@ class RowTest:
     sqlstate: str = "42501"
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class ConflictClause:
     """ON CONFLICT. `arbiters` empty: any unique index. `assignments` None: DO NOTHING.
 
@@ -45,7 +46,7 @@ class ConflictClause:
     """The tests of the row that DO UPDATE makes, over the statement's `row`."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Insert:
     """INSERT: `source` yields `source_columns`, one for each of `targets` (attnums), already cast.
 
@@ -76,7 +77,7 @@ class Insert:
     """The tests of each new row, over `row`."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Update:
     """UPDATE: `source` yields the rows to change: `key` (attnum 0), `old` (attnum -> column id, all stored columns),
     and whatever FROM brings; `assignments` are over those. A row met twice is changed once, unless it is a view's,
@@ -102,7 +103,7 @@ class Update:
     """MERGE's tests of each row as it was, over `old`."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Delete:
     """DELETE: `source` yields `key` and `row` (attnum -> column id, all stored columns), and what USING brings.
     Rows of a view have no `key`."""
@@ -119,7 +120,7 @@ class Delete:
     """MERGE's tests of each row, over `row`."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Merge:
     """MERGE: `merged` yields the source's rows beside those of the table that they match, with the place of the WHEN
     clause that takes the row in `which`. Each change reads those that are its own."""

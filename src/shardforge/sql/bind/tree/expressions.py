@@ -5,9 +5,9 @@ Source: PostgreSQL 15, src/include/nodes/primnodes.h.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NewType, TypeAlias
 
+from shardforge.sql.bind.tree.node import KeepsFacts, tree_node
 from shardforge.sql.catalog.descriptors import Table
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 ColumnId = NewType("ColumnId", int)
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Const:
     """A value known now."""
 
@@ -25,7 +25,7 @@ class Const:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Param:
     """`$n`: `index` counts from 0."""
 
@@ -34,7 +34,7 @@ class Param:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class ColumnRef:
     """A column produced by an input node, or free (correlated)."""
 
@@ -43,8 +43,8 @@ class ColumnRef:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class Call:
+@tree_node
+class Call(KeepsFacts):
     """A function, operator or function-cast: `proc` is its pg_proc oid. VARIADIC arguments are one array.
 
     `volatile` is pg_proc.provolatile ('i', 's', 'v'). `retset`: allowed only where a ProjectSet or
@@ -69,7 +69,7 @@ class Call:
     """The collation of texts in the body of a user-defined function: the arguments', if that has a language."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class IoCast:
     """A cast by the source's output function and the target's input function."""
 
@@ -78,8 +78,8 @@ class IoCast:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class Relabel:
+@tree_node
+class Relabel(KeepsFacts):
     """A binary-coercible cast: the same value under another type."""
 
     arg: Expression
@@ -87,8 +87,8 @@ class Relabel:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class ArrayCast:
+@tree_node
+class ArrayCast(KeepsFacts):
     """A cast element by element; `element` is an expression over `Placeholder` of the source's element."""
 
     arg: Expression
@@ -97,7 +97,7 @@ class ArrayCast:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Placeholder:
     """The current element inside `ArrayCast.element` (and CASE test values)."""
 
@@ -105,7 +105,7 @@ class Placeholder:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class ListedRows:
     """The rows of a long VALUES, as the function of a FunctionScan. `cells` gives a `parse.long_values.Cells`.
 
@@ -122,7 +122,7 @@ class ListedRows:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class LengthCoercion:
     """apply_typmod: varchar(n), numeric(p, s), timestamp(p) ... `explicit` truncates where a store would fail."""
 
@@ -132,7 +132,7 @@ class LengthCoercion:
     explicit: bool
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class XmlValue:
     """An SQL/XML constructor such as XMLELEMENT. `named` are attributes, or elements of XMLFOREST, by `names`."""
 
@@ -145,7 +145,7 @@ class XmlValue:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class RowFact:
     """A system column, `ctid` or `xmin`, of a row at hand, whose stored columns are the arguments."""
 
@@ -156,7 +156,7 @@ class RowFact:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class DomainCast:
     """A value that must fulfil a domain's rules. `checks`: (constraint, condition over `Placeholder` of the value)."""
 
@@ -172,7 +172,7 @@ class DomainCast:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class FieldChecks:
     """A composite value that must have fields of the types `fields`. Each of `checks` casts a field of `Placeholder`
     to its domain."""
@@ -184,7 +184,7 @@ class FieldChecks:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Collated:
     """COLLATE, while a statement is bound: `bind/expressions/collation.py` puts what follows from it in its place."""
 
@@ -194,7 +194,7 @@ class Collated:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class CollationKey:
     """Bytes that are ordered as the text is by the rules of a language."""
 
@@ -204,8 +204,8 @@ class CollationKey:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class BoolOp:
+@tree_node
+class BoolOp(KeepsFacts):
     """'and', 'or' (two or more arguments), 'not' (one), in three-valued logic."""
 
     op: str
@@ -214,8 +214,8 @@ class BoolOp:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class NullTest:
+@tree_node
+class NullTest(KeepsFacts):
     """IS [NOT] NULL; on rows, PostgreSQL's all-null / all-not-null rule when `row`."""
 
     arg: Expression
@@ -225,8 +225,8 @@ class NullTest:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class BooleanTest:
+@tree_node
+class BooleanTest(KeepsFacts):
     """IS [NOT] TRUE | FALSE | UNKNOWN: `test` is 'true', 'false' or 'unknown'."""
 
     arg: Expression
@@ -236,7 +236,7 @@ class BooleanTest:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class DistinctTest:
     """IS [NOT] DISTINCT FROM, by the equality function `proc`."""
 
@@ -248,8 +248,8 @@ class DistinctTest:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class Case:
+@tree_node
+class Case(KeepsFacts):
     """Searched CASE (the simple form is bound to equality conditions)."""
 
     whens: tuple[tuple[Expression, Expression], ...]
@@ -260,8 +260,8 @@ class Case:
     """What every condition of the simple form begins with, where it matters that this is evaluated only once."""
 
 
-@dataclass(frozen=True, slots=True)
-class Coalesce:
+@tree_node
+class Coalesce(KeepsFacts):
     """The first argument that is not null."""
 
     args: tuple[Expression, ...]
@@ -269,7 +269,7 @@ class Coalesce:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class MinMax:
     """GREATEST or LEAST, NULLs ignored, by the type's order, or that of a language."""
 
@@ -280,7 +280,7 @@ class MinMax:
     locale: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class NullIf:
     """NULLIF by the equality function `proc`; yields `left`, as it is compared."""
 
@@ -291,8 +291,8 @@ class NullIf:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class ArrayExpr:
+@tree_node
+class ArrayExpr(KeepsFacts):
     """ARRAY[...]; `nested` when the elements are arrays of the result's element type."""
 
     elements: tuple[Expression, ...]
@@ -301,7 +301,7 @@ class ArrayExpr:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class RowExpr:
     """ROW(...): a record; `names` as PostgreSQL names the fields."""
 
@@ -311,7 +311,7 @@ class RowExpr:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class FieldSelect:
     """(record).field: `offset` counts from 0."""
 
@@ -321,7 +321,7 @@ class FieldSelect:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Subscript:
     """array[i], array[i:j] or jsonb[key]. Each subscript is (lower, upper) with `is_slice`, else (None, index)."""
 
@@ -332,7 +332,7 @@ class Subscript:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class SubscriptAssignment:
     """The array `arg` with `value` (an element, or an array with `is_slice`) put at `subscripts`.
 
@@ -348,8 +348,8 @@ class SubscriptAssignment:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class ScalarArrayOp:
+@tree_node
+class ScalarArrayOp(KeepsFacts):
     """left op ANY|ALL (array), by the operator's function `proc`. IN (list) is bound to this over an ArrayExpr."""
 
     proc: int
@@ -360,8 +360,8 @@ class ScalarArrayOp:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class RowCompare:
+@tree_node
+class RowCompare(KeepsFacts):
     """(a, b) < (c, d): `op` is one of < <= > >=; pairs carry (less proc, equal proc)."""
 
     op: str
@@ -372,8 +372,8 @@ class RowCompare:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class Subquery:
+@tree_node
+class Subquery(KeepsFacts):
     """A subquery in an expression.
 
     kind 'scalar' | 'exists' | 'array' | 'any' | 'all' | 'row'. For any/all/row `test` is the comparison, over
@@ -390,7 +390,7 @@ class Subquery:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class AggregateCall:
     """An aggregate in `Aggregate.calls`, or a window aggregate in `Window.calls`. `proc` is the pg_proc oid."""
 
@@ -407,8 +407,8 @@ class AggregateCall:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class SortKey:
+@tree_node
+class SortKey(KeepsFacts):
     """One ORDER BY key. Order is by the type's btree order, that is by `sort_key` of its oid."""
 
     expression: Expression

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
 from shardforge.sql.bind.tree.expressions import AggregateCall, ColumnId, Expression, SortKey
+from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.relations import VirtualTable
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from shardforge.sql.bind.tree.changes import Delete, Insert, Update
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Scan:
     """Rows of a stored table. `columns` maps each column id to the table's column id (attnum); only those used.
 
@@ -33,7 +33,7 @@ class Scan:
     """The columns that are used above its own conditions, once the planner knows them."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Within:
     """The partition `name` of a partitioned table, whose key is these columns of the scan (0: an expression)."""
 
@@ -42,7 +42,7 @@ class Within:
     attnums: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class VirtualScan:
     """Rows of a catalog table: `relation` is its qualified name, `table` makes its rows.
 
@@ -55,7 +55,7 @@ class VirtualScan:
     table: VirtualTable | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Values:
     """VALUES lists, or one empty row for a SELECT without FROM."""
 
@@ -63,7 +63,7 @@ class Values:
     rows: tuple[tuple[Expression, ...], ...]
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class FunctionScan:
     """Functions in FROM, side by side (ROWS FROM). A function with several output columns yields tuples."""
 
@@ -73,7 +73,7 @@ class FunctionScan:
     ordinality: ColumnId | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class CteScan:
     """A reference to a CTE of an enclosing `With` (or to the working table of a recursive one)."""
 
@@ -83,7 +83,7 @@ class CteScan:
     """(this reference's id, the CTE's output id)."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Filter:
     """Rows for which `condition` is true."""
 
@@ -91,14 +91,14 @@ class Filter:
     condition: Expression
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class AllowedRows:
     """The rows that row security or a barrier view lets through. No function from above sees any others."""
 
     input: Relation
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Project:
     """Computes `outputs`; passes nothing else on."""
 
@@ -106,7 +106,7 @@ class Project:
     outputs: tuple[tuple[ColumnId, Expression], ...]
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class ProjectSet:
     """A select list with set-returning functions, run in lockstep, NULL-padded. Passes nothing else on."""
 
@@ -114,7 +114,7 @@ class ProjectSet:
     outputs: tuple[tuple[ColumnId, Expression], ...]
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Join:
     """kind 'inner' | 'left' | 'right' | 'full' | 'cross' | 'semi' | 'anti'.
 
@@ -128,7 +128,7 @@ class Join:
     lateral: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Aggregate:
     """GROUP BY and aggregates. `sets` are grouping sets, as offsets into `keys`; None is the one set of all keys.
 
@@ -142,7 +142,7 @@ class Aggregate:
     grouping: tuple[tuple[ColumnId, tuple[int, ...]], ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Frame:
     """A window frame.
 
@@ -158,7 +158,7 @@ class Frame:
     exclude: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class WindowCall:
     """A window function or an aggregate used as one (`aggregate` set)."""
 
@@ -171,7 +171,7 @@ class WindowCall:
     typmod: int = -1
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Window:
     """Window functions over one partitioning and order; adds `calls` to the input's columns."""
 
@@ -182,7 +182,7 @@ class Window:
     calls: tuple[tuple[ColumnId, WindowCall], ...]
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Distinct:
     """DISTINCT over `on` (all output columns when empty); DISTINCT ON keeps the first in the input's order."""
 
@@ -190,7 +190,7 @@ class Distinct:
     on: tuple[Expression, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Sort:
     """ORDER BY, stable."""
 
@@ -198,7 +198,7 @@ class Sort:
     keys: tuple[SortKey, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Limit:
     """LIMIT/OFFSET; `with_ties` needs the Sort right below."""
 
@@ -208,7 +208,7 @@ class Limit:
     with_ties: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class SetOperation:
     """UNION, INTERSECT, EXCEPT; the inputs' columns correspond by position and have equal types."""
 
@@ -222,7 +222,7 @@ class SetOperation:
     types: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Cte:
     """One WITH query. `recursive` is (base, step, union all?); the step reads the working table by a CteScan."""
 
@@ -237,7 +237,7 @@ class Cte:
     """AS MATERIALIZED: must not be merged into its user."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class With:
     """CTEs, materialised once, visible in `body`. Data-modifying CTEs run to completion."""
 
@@ -245,7 +245,7 @@ class With:
     body: Relation
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class LockRows:
     """FOR UPDATE | NO KEY UPDATE | SHARE | KEY SHARE: `keys` are the row-key columns (attnum 0) to lock."""
 
@@ -279,7 +279,7 @@ Relation: TypeAlias = (
 )
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class OutputColumn:
     """A column that the client sees. `table` and `attnum` are 0 when it is not a plain column."""
 
@@ -293,7 +293,7 @@ class OutputColumn:
     """The column's collation; None when its sources have different ones."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Query:
     """A SELECT or VALUES statement, or a subquery."""
 

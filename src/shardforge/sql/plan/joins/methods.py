@@ -27,7 +27,6 @@ from shardforge.sql.plan.materialize import keep_independent_parts
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
 from shardforge.sql.plan.paths.scans import LookUp, look_up
-from shardforge.sql.plan.paths.terms import Places
 from shardforge.sql.plan.rules.equalities import equalities
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 
@@ -176,7 +175,8 @@ class Step:
         if self._table is None or self._look_up is not None or not isinstance(whole, nodes.TableScan) or whole.advice:
             return whole
         scan, own, _ = self._table
-        advice = advice_for(self._context, Places(scan), [*self._conditions, *own], ALL, whole.rows, left.rows)
+        places = self._context.paths.places(scan)
+        advice = advice_for(self._context, places, [*self._conditions, *own], ALL, whole.rows, left.rows)
         return replace(whole, advice=advice)
 
     def _hash_join(

@@ -7,15 +7,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from shardforge.keys import BUCKETS, is_shape, width_classes
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Index
-from shardforge.sql.catalog.keyspace import IndexSpace, ordering_parts
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.plan import costs
 from shardforge.sql.plan.accesses import Access, Bound, Match
 from shardforge.sql.plan.comparisons import EQUAL, GREATER_EQUAL, LESS_EQUAL, arms_of
@@ -36,7 +37,7 @@ _BESIDE_ARMS_MAX: Final = 16
 """So many ORs are tried, with so many other conditions beside each arm: the time goes by their product."""
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Path:
     """An access, with the entries that it is expected to read and the spans or keys that it seeks."""
 
@@ -60,7 +61,38 @@ class Path:
         return self.seeks * costs.SEEK + self.entries * (costs.ENTRY + costs.FETCH * fetches)
 
 
-def paths_of(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> list[Path]:
+class KnownPaths:
+    """The paths of one statement's scans. Each wanted order and each join order asks for the same ones again.
+
+    Scans and conditions are known by their id(). They are held, so that nothing else gets that id.
+    """
+
+    def __init__(self) -> None:
+        self._places: dict[int, Places] = {}
+        self._paths: dict[tuple[int, ...], tuple[Sequence[Path], float, tuple[Expression, ...]]] = {}
+
+    def places(self, scan: tree.Scan) -> Places:
+        """The places of a scan."""
+        known = self._places.get(id(scan))
+        if known is None:
+            known = self._places[id(scan)] = Places(scan)
+        return known
+
+    def of(
+        self, context: PlanContext, scan: tree.Scan, conditions: Sequence[Expression]
+    ) -> tuple[Sequence[Path], float]:
+        """The paths to the rows of a scan that pass the conditions, and the estimated number of those rows."""
+        key = id(scan), *map(id, conditions)
+        known = self._paths.get(key)
+        if known is None:
+            paths = _paths_of(context, self.places(scan), conditions)
+            passing = paths[0].entries * context.estimates.share(conditions)
+            rows = max(min(passing, *(path.entries for path in paths)), 1.0)
+            known = self._paths[key] = paths, rows, tuple(conditions)
+        return known[:2]
+
+
+def _paths_of(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> list[Path]:
     """Every way to read the rows for which the conditions hold. The first one reads the whole table.
 
     An index that no condition narrows is among them too, for its order.
@@ -98,6 +130,7 @@ def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expr
     scan = places.scan
     terms = terms_of(places, conditions)
     sure = [term for term in terms if term.guard is None]
+    guarded = {term.place for term in terms if term.guard is not None}
     for index in scan.table.indexes:
         yield_point()
         if index.state != "public" and not index.primary:
@@ -111,7 +144,7 @@ def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expr
             yield from reader.searched(conditions)
             continue
         yield from reader.spanned(sure)
-        if len(sure) < len(terms):
+        if not guarded.isdisjoint(places.keys_of(index).numbers):
             yield from (path for path in reader.spanned(terms) if path.guard != guard)
 
 
@@ -129,8 +162,7 @@ class _IndexPaths:
     ) -> None:
         self._estimates, self._places, self._index, self._guard = context.estimates, places, index, guard
         self._table = places.scan.table
-        self._parts = ordering_parts(self._table, index)
-        self._numbers = places.of_parts(self._parts)
+        self._space, self._parts, self._numbers = places.keys_of(index)
         self._statistics = context.estimates.of_index(self._table, index)
         self._rows = context.estimates.table_rows(self._table)
         self._implied: list[Expression] = []
@@ -152,11 +184,15 @@ class _IndexPaths:
     def spanned(self, terms: Sequence[Term]) -> Iterator[Path]:
         """The path through an ordered index."""
         index, own = self._index, len(self._index.columns)
-        space = IndexSpace(self._table, index)
+        space = self._space
         shard = _shard_terms(space, terms)
         terms = [*(shard or ()), *terms]  # a key has one value of a column: any other term on it stays a condition
         equal, low, high = _matched(self._numbers, own, terms)
         if (space.kind == "colocated" and shard is None) or (index.primary and not (equal or low or high or shard)):
+            return
+        if not (equal or low or high or shard or self._narrowing or self._implied):  # it can only give an order
+            spans = BUCKETS if space.kind == "hash" else 1
+            yield Path(Access(index, spans=spans), max(self._rows, 1.0), spans, guard=self._guard)
             return
         complete = len(equal) >= own
         point = complete and index.unique and not any(term.null for term in equal)
@@ -264,8 +300,8 @@ def readable(index: Index) -> bool:
     return index.state == "public" and index.predicate is None
 
 
-def is_covered(scan: tree.Scan, access: Access, attnums: Sequence[int]) -> bool:
+def is_covered(places: Places, access: Access, attnums: Sequence[int]) -> bool:
     """Whether the entries of an access tell these columns, so that no row has to be fetched."""
     if access.index.primary or access.searches:
         return False
-    return IndexSpace(scan.table, access.index).tells(attnums)
+    return places.keys_of(access.index).space.tells(attnums)

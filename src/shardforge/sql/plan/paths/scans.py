@@ -25,7 +25,7 @@ from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, decided, joined
-from shardforge.sql.plan.paths.indexes import Path, is_covered, paths_of
+from shardforge.sql.plan.paths.indexes import Path, is_covered
 from shardforge.sql.plan.paths.order import ordered
 from shardforge.sql.plan.paths.partitions import narrowed
 from shardforge.sql.plan.paths.terms import Places, terms_of
@@ -124,10 +124,8 @@ class _Reader:
 
     def __init__(self, context: PlanContext, scan: tree.Scan, conditions: list[Expression]) -> None:
         self._context, self.scan, self.conditions = context, scan, conditions
-        self.places = Places(scan)
-        self.paths = paths_of(context, self.places, conditions)
-        passing = self.paths[0].entries * context.estimates.share(conditions)
-        self._rows = max(min(passing, *(path.entries for path in self.paths)), 1.0)
+        self.places = context.paths.places(scan)
+        self.paths, self._rows = context.paths.of(context, scan, conditions)
 
     def columns(self, conditions: Sequence[Expression]) -> tuple[ColumnId, ...]:
         """The columns that are used above the scan, or by these conditions."""
@@ -146,7 +144,7 @@ class _Reader:
         numbers = tuple(attnums[column] for column in columns)
         # A change takes all columns, and reads its rows again by their keys.
         may_cover = scan.passed is not None and "index_only_scans" not in self._context.off
-        index_only = may_cover and is_covered(scan, access, numbers)
+        index_only = may_cover and is_covered(self.places, access, numbers)
         return nodes.TableScan(
             columns=columns,
             rows=self._rows,
@@ -173,7 +171,8 @@ class _Reader:
         if walks:
             path, best = min(walks, key=lambda pair: self._cost(pair[1], want))
         read = path.entries * cost_of_first(best, steps.rows_to_read(self._context.estimates, best, want)) / best.cost
-        best = replace(best, advice=advice_for(self._context, self.places, self.conditions, want, read))
+        if advice := advice_for(self._context, self.places, self.conditions, want, read):
+            best = replace(best, advice=advice)
         rivals = [] if path.access.point or "rival_indexes" in self._context.off else _rivals(path, narrow)
         return self._race(path, best, rivals, want) if rivals else best
 

@@ -13,14 +13,16 @@ outer row. The value's type has the same keys as the place's.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final, NamedTuple, cast
 
 from shardforge.keys import is_shape
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Index, IndexColumn
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
 from shardforge.sql.functions.strings.collators import NONDETERMINISTIC, is_current
 from shardforge.sql.plan.comparisons import (
@@ -47,7 +49,7 @@ from shardforge.storedtypes import kind_of
 _ROW_STRATEGIES: Final = {"<": LESS_EQUAL, "<=": LESS_EQUAL, ">": GREATER_EQUAL, ">=": GREATER_EQUAL}
 
 
-@dataclass(frozen=True, slots=True)
+@tree_node
 class Term:
     """`strategy` compares the `place` with `value`, or with each element of that array (`many`).
 
@@ -75,8 +77,16 @@ class Place(NamedTuple):
     type: int
 
 
+class IndexKeys(NamedTuple):
+    """An index's keys, the columns that can bound a span of them, and the place of each."""
+
+    space: IndexSpace
+    parts: tuple[IndexColumn, ...]
+    numbers: list[int]
+
+
 class Places:
-    """The places of one scan."""
+    """The places of one scan. It keeps the terms of the conditions, and the keys of the indexes, once they are made."""
 
     def __init__(self, scan: tree.Scan) -> None:
         self.scan = scan
@@ -85,6 +95,9 @@ class Places:
         self._columns = {column: Place(attnum, types[attnum]) for column, attnum in scan.columns if attnum > 0}
         self._computed: dict[IndexColumn, Place] = {}
         self._expressions: list[tuple[Expression, Place]] = []
+        self._terms: dict[int, tuple[Expression, list[Term]]] = {}
+        """By the id() of their condition, which is held so that no other gets that id."""
+        self._keys: dict[int, IndexKeys] = {}
         for index in scan.table.indexes:
             for part in () if index.inverted else index.columns:
                 if part.expression is not None or part.sort_keys:
@@ -104,10 +117,26 @@ class Places:
 
     def of_index(self, index: Index) -> list[int]:
         """The place of each column of an index."""
-        return self.of_parts(index.columns)
+        return self._of_parts(index.columns)
 
-    def of_parts(self, parts: Sequence[IndexColumn]) -> list[int]:
-        """The place of each of some columns of indexes."""
+    def keys_of(self, index: Index) -> IndexKeys:
+        """What the keys of one of the table's indexes are made of."""
+        known = self._keys.get(id(index))
+        if known is None:
+            space = IndexSpace(self.scan.table, index)
+            parts = space.ordering_parts()
+            known = self._keys[id(index)] = IndexKeys(space, parts, self._of_parts(parts))
+        return known
+
+    def terms(self, condition: Expression) -> Sequence[Term]:
+        """All that one condition says about single places."""
+        yield_point()
+        known = self._terms.get(id(condition))
+        if known is None:
+            known = self._terms[id(condition)] = condition, list(_terms(self, condition))
+        return known[1]
+
+    def _of_parts(self, parts: Sequence[IndexColumn]) -> list[int]:
         return [self._computed[part].number if part in self._computed else part.column_id for part in parts]
 
     def of(self, expression: Expression) -> Place | None:
@@ -131,7 +160,7 @@ class Places:
 
 def terms_of(places: Places, conditions: Sequence[Expression]) -> list[Term]:
     """All that the conditions say about single places, the exact terms first."""
-    found = [term for condition in conditions for term in _terms(places, condition)]
+    found = [term for condition in conditions for term in places.terms(condition)]
     return sorted(found, key=lambda term: (not term.exact, term.many))
 
 
@@ -142,7 +171,6 @@ def column_terms(scan: tree.Scan, conditions: Sequence[Expression]) -> list[Term
 
 
 def _terms(places: Places, condition: Expression) -> Iterator[Term]:
-    yield_point()
     match condition:
         case tree.ScalarArrayOp():
             yield from _from_list(places, condition)
