@@ -195,6 +195,7 @@ class Run:
         "after",
         "ahead",
         "budget",
+        "computed",
         "ctes",
         "eval",
         "exec",
@@ -228,6 +229,8 @@ class Run:
         self.memo: dict[Any, Any] = {}
         self.subqueries: dict[Any, Any] = {}
         """As `memo`, for the results of subqueries. These outlast a step of a recursion."""
+        self.computed: dict[Any, Any] = {}
+        """The values of the parts of expressions that no row decides, by their functions."""
         self.ctes: dict[int, Iterable[list[Row]]] = {}
         """Rows that stand in for those of a WITH query: the working table of a recursive one."""
         self.ahead: Any = None

@@ -105,6 +105,14 @@ def implementation(
     return Implementation(call, found.context)
 
 
+def context_family(proc: ProcRow) -> str | None:
+    """The module of a function that takes the context, such as "datetime.zone"; None for any other function."""
+    found = _find(proc)
+    if found is None or not found.context:
+        return None
+    return getattr(found.call, "__module__", "").removeprefix(f"{__package__}.")
+
+
 def is_implemented(proc: ProcRow) -> bool:
     """Whether `implementation` would find one."""
     return _find(proc) is not None

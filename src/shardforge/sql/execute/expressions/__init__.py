@@ -4,6 +4,7 @@
 enclosing query and is read from `ctx.outer`. `ctx` also has `params` and `eval` (the EvalContext): an `ExecContext`
 or a `Run`. NULL is None. Expressions are compiled once a plan; what is common (column, constant, parameter, strict
 function of one or two arguments) has a function of its own, because a call costs more than most expressions do.
+What no row decides is computed once for a `Run` (`dependence`).
 Subqueries are not here: the planner replaces them by columns. A lazy column asks its `Apply` for the value.
 
 Invariant: all arguments are evaluated before a strict function is skipped for a NULL, as in PostgreSQL; CASE, COALESCE,

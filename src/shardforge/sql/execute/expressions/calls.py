@@ -21,6 +21,10 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
 Comparer: TypeAlias = Callable[[EvalContext, Any, Any], Any]
+_STRICT_WITH_CONTEXT: dict[int, Callable[..., Function]] = {
+    1: common_forms.strict1_with_context,
+    2: common_forms.strict2_with_context,
+}
 
 
 @cache
@@ -81,6 +85,9 @@ def _call(expression: tree.Call, layout: Layout) -> Function:
         use = _use(expression)
         return lambda row, ctx: ctx.eval.session.routines.call_lazily(use, lambda place: compiled[place](row, ctx))
     if found.needs_context:
+        # A routine may call itself, and each call through a compiled form would take room on the C stack.
+        if expression.strict and len(args) in _STRICT_WITH_CONTEXT and expression.proc < FIRST_USER_OID:
+            return _STRICT_WITH_CONTEXT[len(args)](call, *compiled)
         return _with_context(call, compiled, strict=expression.strict)
     if not expression.strict:
         return lambda row, ctx: call(*[arg(row, ctx) for arg in compiled])

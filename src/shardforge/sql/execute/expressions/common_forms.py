@@ -32,6 +32,39 @@ def outer_column(column_id: Any) -> _Function:
     return lambda row, ctx: ctx.outer[column_id]
 
 
+def kept(function: _Function) -> _Function:
+    """A function of parameters, whose value a run keeps. Other contexts keep nothing."""
+    return lambda row, ctx: _kept(function, ctx)
+
+
+def _kept(function: _Function, ctx: Any) -> Any:
+    computed: Any = getattr(ctx, "computed", None)
+    if computed is None:
+        return function((), ctx)
+    if function not in computed:
+        computed[function] = function((), ctx)
+    return computed[function]
+
+
+def kept_in_session(function: _Function) -> _Function:
+    """As `kept`, for as long as the session's settings, times and catalog stay."""
+    return lambda row, ctx: _kept_in_session(function, ctx)
+
+
+def _kept_in_session(function: _Function, ctx: Any) -> Any:
+    computed: Any = getattr(ctx, "computed", None)
+    if computed is None:
+        return function((), ctx)
+    session = ctx.eval
+    state: Any = (session.settings.version, session.statement_us, session.transaction_us, session.catalog)
+    known: Any = computed.get(function)
+    if known is not None and known[0] == state:
+        return known[1]
+    value = function((), ctx)
+    computed[function] = (state, value)
+    return value
+
+
 def strict1(call: _Call, arg: _Function) -> _Function:
     """A strict function of one argument."""
     return lambda row, ctx: None if (value := arg(row, ctx)) is None else call(value)
@@ -40,6 +73,18 @@ def strict1(call: _Call, arg: _Function) -> _Function:
 def strict2(call: _Call, left: _Function, right: _Function) -> _Function:
     """A strict function of two arguments. Both are evaluated in any case."""
     return lambda row, ctx: None if ((a := left(row, ctx)) is None) | ((b := right(row, ctx)) is None) else call(a, b)
+
+
+def strict1_with_context(call: _Call, arg: _Function) -> _Function:
+    """As `strict1`, for a function that takes the evaluation context first."""
+    return lambda row, ctx: None if (value := arg(row, ctx)) is None else call(ctx.eval, value)
+
+
+def strict2_with_context(call: _Call, left: _Function, right: _Function) -> _Function:
+    """As `strict2`, for a function that takes the evaluation context first."""
+    return lambda row, ctx: (
+        None if ((a := left(row, ctx)) is None) | ((b := right(row, ctx)) is None) else call(ctx.eval, a, b)
+    )
 
 
 def of_columns(call: _Call, left: Any, right: Any) -> _Function:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.expressions import common_forms
+from shardforge.sql.execute.expressions.dependence import Dependence, dependence
 from shardforge.sql.plan.lazy import LazyColumn
 
 Layout: TypeAlias = Mapping[ColumnId, int]
@@ -18,6 +19,11 @@ Compiler: TypeAlias = Callable[[Any, Layout], Function]
 C = TypeVar("C", bound=Compiler)
 
 _COMPILERS: dict[type, Compiler] = {}
+_WITHOUT_WORK: Final = frozenset((tree.Const, tree.Param, tree.ColumnRef, tree.Relabel))
+_KEPT_WHOLE: Final[Layout] = {}
+"""The layout within a part that no row decides. Its own parts need not be kept."""
+_AMID_ROWS: Final[Layout] = {}
+"""The layout within an expression that has no columns of its own, but differs from call to call."""
 
 
 def compiles(kind: type) -> Callable[[C], C]:
@@ -31,12 +37,27 @@ def compiles(kind: type) -> Callable[[C], C]:
 
 
 def compile_expression(expression: Expression, layout: Layout) -> Function:
-    """`expression` as a function of a row and a context."""
+    """`expression` as a function of a row and a context. The parts that no row decides are computed once for a run.
+
+    A whole expression without a row, such as a key to look up or a cell of VALUES, is seldom asked for twice, and is
+    not kept.
+    """
     yield_point()
     compiler = _COMPILERS.get(type(expression))
     if compiler is None:
         raise unsupported(f"an expression of kind {type(expression).__name__}")
-    return compiler(expression, layout)
+    if layout is _KEPT_WHOLE or type(expression) in _WITHOUT_WORK:
+        return compiler(expression, layout)
+    depends = dependence(expression)
+    if depends is Dependence.ROW:
+        return compiler(expression, layout or _AMID_ROWS)
+    function = compiler(expression, _KEPT_WHOLE)
+    return once_for_run(function, depends) if layout or layout is _AMID_ROWS else function
+
+
+def once_for_run(function: Function, depends: Dependence) -> Function:
+    """A function that reads no row, called again only when what it depends on has changed."""
+    return common_forms.kept(function) if depends is Dependence.PARAMETERS else common_forms.kept_in_session(function)
 
 
 def compile_optional(expression: Expression | None, layout: Layout) -> Function | None:

@@ -11,12 +11,14 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
-from shardforge.scheduler.yielding import each, parts
+from shardforge.scheduler.yielding import parts
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.expressions.calls import implementation_of, is_strict
-from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
+from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles, once_for_run
+from shardforge.sql.execute.expressions.dependence import Dependence, dependence
 from shardforge.sql.functions.registry import Implementation
+from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_array, sort_key, type_by_oid
 from shardforge.sql.types.values import Array, keys_of
 
@@ -33,6 +35,8 @@ def _scalar_array_op(expression: tree.ScalarArrayOp, layout: Layout) -> Function
     left = compile_expression(expression.left, layout)
     by_set = _is_membership(expression, found, element_type)
     key = None if not by_set or found.call in (operator.eq, operator.ne) else sort_key(element_type)
+    # Anonymous records may have fields of other types than the value's, which only comparing them finds out.
+    depends = Dependence.ROW if element_type == oids.RECORD else dependence(array)
     if isinstance(array, tree.ArrayExpr) and not array.nested and array.elements:
         elements = array.elements
         if all(isinstance(element, tree.Const) for element in elements):
@@ -40,21 +44,24 @@ def _scalar_array_op(expression: tree.ScalarArrayOp, layout: Layout) -> Function
             if by_set:
                 return _member(left, constants, key, use_or=expression.use_or)
             return _any_of(found, left, lambda row, ctx: constants, expression)
-        functions = [compile_expression(element, layout) for element in elements]
-        if by_set and all(map(_is_given, each(elements))):
-            return _given_member(left, functions, key, use_or=expression.use_or)
-        return _any_of(found, left, lambda row, ctx: [f(row, ctx) for f in functions], expression)
+        if depends is Dependence.ROW:
+            functions = [compile_expression(element, layout) for element in elements]
+            return _any_of(found, left, lambda row, ctx: [f(row, ctx) for f in functions], expression)
+        items = _given_items(elements)
+        if not by_set:
+            return _any_of(found, left, once_for_run(items, depends), expression)
+        test = once_for_run(lambda row, ctx: _member(left, items(row, ctx), key, use_or=expression.use_or), depends)
+        return lambda row, ctx: test(row, ctx)(row, ctx)
     whole = compile_expression(array, layout)
     if by_set:
-        return _array_member(found, left, whole, key, expression)
+        return _array_member(found, left, whole, key, expression, few=FEW if depends is Dependence.ROW else 0)
     return _any_of(found, left, lambda row, ctx: _elements(whole(row, ctx)), expression)
 
 
-def _is_given(expression: Any) -> bool:
-    """Whether it is the same for all rows: a parameter, often one of a narrower type than the column."""
-    if isinstance(expression, tree.Call) and expression.volatile == "i" and not expression.retset:
-        return all(map(_is_given, expression.args))
-    return isinstance(expression, (tree.Const, tree.Param))
+def _given_items(elements: tuple[tree.Expression, ...]) -> Function:
+    """The values of a list that no row decides."""
+    functions = [compile_expression(element, {}) for element in elements]
+    return lambda row, ctx: [function(row, ctx) for some in parts(functions) for function in some]
 
 
 def _elements(value: Any) -> Any:
@@ -103,31 +110,16 @@ def _member(left: Function, constants: list[Any], key: Key, *, use_or: bool) -> 
     return member if key is None else keyed_member
 
 
-def _given_member(left: Function, functions: list[Function], key: Key, *, use_or: bool) -> Function:
-    """The same over parameters: a set for each statement's parameters."""
-    given: Any = None
-    member: Function = left
-
-    def known_member(row: Any, ctx: Any) -> Any:
-        nonlocal given, member
-        if ctx.params is not given:
-            items = [function((), ctx) for some in parts(functions) for function in some]
-            given, member = ctx.params, _member(left, items, key, use_or=use_or)
-        return member(row, ctx)
-
-    return known_member
-
-
 def _array_member(
-    found: Implementation, left: Function, whole: Function, key: Key, expression: tree.ScalarArrayOp
+    found: Implementation, left: Function, whole: Function, key: Key, expression: tree.ScalarArrayOp, *, few: int
 ) -> Function:
-    """The same over an array, which may be another for each row."""
+    """The same over an array, which may be another for each row. Up to `few` elements are compared one by one."""
     use_or, compare = expression.use_or, _comparison(found, expression)
 
     def member(row: Any, ctx: Any) -> Any:
         value = left(row, ctx)
         array = whole(row, ctx)
-        if value is None or not isinstance(array, Array) or len(array.elements) <= FEW:
+        if value is None or not isinstance(array, Array) or len(array.elements) <= few:
             return compare(ctx, value, _elements(array))
         members = array.members(key)
         if (value if key is None else key(value)) in members:

@@ -52,26 +52,7 @@ def _array_cast(expression: tree.ArrayCast, layout: Layout) -> Function:
         items = (element((item,), ctx) for item in each(value.elements))
         return Array(items, value.dims, value.lower)
 
-    last: tuple[Any, Any] = (None, None)
-
-    def cast_once(row: Any, ctx: Any) -> Any:
-        """A parameter is the same array for all rows, and drivers send small numbers as smallint."""
-        nonlocal last
-        value, known = arg(row, ctx), last
-        if value is not known[0]:
-            known = last = value, cast(row, ctx)
-        return known[1]
-
-    return cast_once if isinstance(expression.arg, tree.Param) and _is_immutable(expression.element) else cast
-
-
-def _is_immutable(cast: tree.Expression) -> bool:
-    """Whether the cast of an element depends on nothing else."""
-    if isinstance(cast, tree.Call):
-        return cast.volatile == "i" and all(map(_is_immutable, cast.args))
-    if isinstance(cast, tree.Relabel):
-        return _is_immutable(cast.arg)
-    return isinstance(cast, (tree.Placeholder, tree.Const))
+    return cast
 
 
 @compiles(tree.LengthCoercion)

@@ -1,0 +1,102 @@
+"""What the value of an expression depends on, which tells how often a run has to compute it.
+
+A part that no row decides is computed when it is first needed, and kept in `Run.computed`. So a branch that no row
+takes raises no error. Functions of users are called each time, whatever they declare: they may send notices.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from enum import IntEnum
+from functools import cache
+from itertools import chain
+from operator import attrgetter
+from typing import Any, Final
+
+from shardforge.scheduler.yielding import each
+from shardforge.sql import pgdata
+from shardforge.sql.bind import tree
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.functions.registry import context_family
+from shardforge.sql.types.registry import type_by_oid
+
+
+class Dependence(IntEnum):
+    """Each includes those before it."""
+
+    PARAMETERS = 0
+    SESSION = 1
+    """Settings, times and the catalog. They can change amid a run: by a function, or between two FETCHes."""
+    ROW = 2
+    """A column, also of an enclosing query, or anything that is not known to stay the same."""
+
+
+DEPTH_MAX: Final = 16
+"""Each level of an expression asks about those below it. The limit keeps that linear."""
+_STEADY_FAMILIES: Final = ("arrays.", "datetime.", "json.build", "numbers.", "strings.", "textsearch.")
+"""Their stable functions read no more of the context than `Dependence.SESSION` names."""
+_STEADY_FUNCTIONS: Final = ("current_setting", "current_user", "session_user")
+
+_OPERANDS: Final[dict[type, Callable[[Any], Collection[Any]]]] = {
+    **dict.fromkeys((tree.Call, tree.BoolOp, tree.Coalesce, tree.MinMax, tree.RowExpr), attrgetter("args")),
+    **dict.fromkeys((tree.DistinctTest, tree.NullIf), attrgetter("left", "right")),
+    **dict.fromkeys(
+        (
+            tree.ArrayCast,
+            tree.BooleanTest,
+            tree.CollationKey,
+            tree.FieldSelect,
+            tree.IoCast,
+            tree.LengthCoercion,
+            tree.NullTest,
+            tree.Relabel,
+        ),
+        lambda node: (node.arg,),
+    ),
+    tree.ArrayExpr: attrgetter("elements"),
+    tree.ScalarArrayOp: attrgetter("left", "array"),
+    tree.Case: lambda node: (node.subject, *chain.from_iterable(node.whens), node.otherwise),
+    tree.Subscript: lambda node: (node.arg, *chain.from_iterable(node.subscripts)),
+}
+_GIVEN: Final = frozenset[type]((tree.Const, tree.Param, type(None)))
+_GIVEN_IN_CAST: Final = _GIVEN | {tree.Placeholder}
+
+
+def dependence(expression: Any, depth: int = 0, given: frozenset[type] = _GIVEN) -> Dependence:
+    """What an expression depends on. `given` are the kinds of leaves that no row decides."""
+    kind = type(expression)
+    operands = _OPERANDS.get(kind)
+    if operands is None or depth > DEPTH_MAX:
+        return Dependence.PARAMETERS if kind in given else Dependence.ROW
+    found = Dependence.PARAMETERS
+    for operand in each(operands(expression)):
+        if type(operand) not in given:
+            found = max(found, dependence(operand, depth + 1, given))
+            if found is Dependence.ROW:
+                return found
+    match expression:
+        case tree.Call() | tree.DistinctTest() | tree.NullIf() | tree.ScalarArrayOp():
+            return max(found, _of_function(expression.proc) if expression.proc < FIRST_USER_OID else Dependence.ROW)
+        case tree.ArrayCast():
+            return max(found, dependence(expression.element, depth + 1, _GIVEN_IN_CAST))
+        case tree.IoCast():
+            return max(_of_text(expression.arg.type), _of_text(expression.type))
+    return found
+
+
+@cache
+def _of_function(oid: int) -> Dependence:
+    proc = pgdata.proc_by_oid(oid)
+    if proc is None or proc.provolatile == "v" or proc.proretset:
+        return Dependence.ROW
+    family = context_family(proc)
+    if family is None:
+        return Dependence.PARAMETERS
+    is_steady = family.startswith(_STEADY_FAMILIES) or proc.proname in _STEADY_FUNCTIONS
+    return Dependence.SESSION if is_steady else Dependence.ROW
+
+
+def _of_text(oid: int) -> Dependence:
+    """Names of objects and labels of enums are read and written by the catalog of the very moment."""
+    has_names = oid >= FIRST_USER_OID or type_by_oid(oid).name.startswith(("reg", "_reg"))
+    return Dependence.ROW if has_names else Dependence.SESSION
