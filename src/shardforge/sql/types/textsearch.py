@@ -12,6 +12,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from functools import lru_cache
 from itertools import chain, starmap
+from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import QueryError, abridged
@@ -27,7 +28,7 @@ from shardforge.sql.types.strings import same
 from shardforge.sql.types.tokens import TokenPattern, group_of
 
 TsVector: TypeAlias = Sequence[tuple[str, tuple[int, ...]]]
-"""The lexemes are `frozen`."""
+"""The lexemes are `frozen`, or a `LazyVector`."""
 
 WEIGHTS: Final = "DCBA"
 POSITION_MAX: Final = 16383
@@ -69,8 +70,17 @@ def vector_of(places: Iterable[tuple[str, Iterable[int]]]) -> TsVector:
             known = found[lexeme] = {}
         for place in given:
             known[place >> 2] = max(place & 3, known.get(place >> 2, 0))
-    vector = frozen((lexeme, _in_order(found[lexeme])) for lexeme in in_order(found, None))
-    if len(vector) > FEW or max(map(len, found), default=0) > LEXEME_BYTES_MAX:
+    return within_limit(frozen((lexeme, _in_order(found[lexeme])) for lexeme in in_order(found, None)))
+
+
+def distinct_places(places: Iterable[int]) -> tuple[int, ...]:
+    """Some hundred places of one lexeme as a vector has them: in order, each position with its highest weight."""
+    return _in_order({place >> 2: place & 3 for place in sorted(places)})
+
+
+def within_limit(vector: TsVector) -> TsVector:
+    """The vector itself. Raises: 54000 if it is too large."""
+    if len(vector) > FEW or max(map(len, map(itemgetter(0), vector)), default=0) > LEXEME_BYTES_MAX:
         _check_size(sum(_stored_size(lexeme, places) for lexeme, places in each(vector)))
     return vector
 

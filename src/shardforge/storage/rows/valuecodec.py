@@ -27,6 +27,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen
 from shardforge.scheduler.sliced import STRETCH
 from shardforge.scheduler.yielding import ROWS, each, yield_point
+from shardforge.storage.rows.lexemes import LAZY_BYTES_MAX, StoredVector, parse_entries
 from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 
 Convert = Callable[[Any], Any]
@@ -148,12 +149,14 @@ def _decode_pairs(data: bytes) -> Sequence[tuple[str, str | None]]:
 
 
 def _encode_lexemes(vector: Any) -> bytes:
-    return sliced.encoded(lexemes_text(vector, ","))
+    return vector.stored if type(vector) is StoredVector else sliced.encoded(lexemes_text(vector, ","))
 
 
 def _decode_lexemes(data: bytes) -> Sequence[tuple[str, tuple[int, ...]]]:
+    if len(data) <= LAZY_BYTES_MAX:
+        return StoredVector(data)
     if len(data) <= LARGE_JSON:
-        return frozen([(lexeme, tuple(places)) for lexeme, places in json.loads(data)])
+        return frozen(parse_entries(data))
     return frozen((lexeme, tuple(map(int, places))) for lexeme, places in json_tree(data))
 
 

@@ -10,7 +10,7 @@ import operator
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from functools import lru_cache, reduce
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError, abridged
@@ -156,10 +156,6 @@ def strings_of_jsonb(config: Configuration, document: Jsonb) -> TsVector:
     return jsonb_to_tsvector(config, document, _STRINGS)
 
 
-def _last(vector: TsVector) -> int:
-    return max((place >> 2 for _, places in each(vector) for place in places), default=0)
-
-
 def strings_of_json(config: Configuration, document: str) -> TsVector:
     """The tsvector of the strings in a json document."""
     return json_to_tsvector(config, document, _STRINGS)
@@ -173,17 +169,6 @@ with_configuration("json_string_to_tsvector", strings_of_json)
 implements("get_current_ts_config", context=True)(current)
 
 
-@implements("tsvector_concat")
-def concat(vector: TsVector, other: TsVector) -> TsVector:
-    """Concatenate two tsvectors, shifting the second's positions behind the first's."""
-    shift = _last(vector)
-    moved = (
-        (lexeme, [min((place >> 2) + shift, POSITION_MAX) << 2 | place & 3 for place in places])
-        for lexeme, places in other
-    )
-    return vector_of(chain(vector, moved))
-
-
 def _weight(letter: str) -> int:
     found = WEIGHTS.find(letter.upper()) if letter else -1
     if found < 0:
@@ -195,7 +180,10 @@ def _weight(letter: str) -> int:
 def setweight(vector: TsVector, letter: str) -> TsVector:
     """Give all positions one weight."""
     weight = _weight(letter)
-    return frozen((lexeme, tuple(place & ~3 | weight for place in places)) for lexeme, places in each(vector))
+    return frozen(
+        (lexeme, (places[0] & ~3 | weight,) if len(places) == 1 else tuple([place & ~3 | weight for place in places]))
+        for lexeme, places in each(vector)
+    )
 
 
 @implements("tsvector_setweight_by_filter")
@@ -338,7 +326,7 @@ def websearch_to_tsquery(config: Configuration, text: str) -> str:
 
 
 def _remembering(make: Callable[[Configuration, str], str]) -> Callable[[Configuration, str], str]:
-    """PostgreSQL computes a constant query once. Here each row asks for it, and gets the one of the row before."""
+    """The same text comes again and again where it is a column of a join or a variable of a routine."""
     remembered = lru_cache(QUERIES_MAX)(make)
 
     def made(config: Configuration, text: str) -> str:

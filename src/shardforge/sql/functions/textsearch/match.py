@@ -6,17 +6,18 @@ Source: PostgreSQL 15, src/backend/utils/adt/{tsvector_op,tsrank}.c.
 from __future__ import annotations
 
 import math
-from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import in_order
-from shardforge.scheduler.yielding import ROWS, each, yield_point
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.textsearch import POSITION_MAX, Both, Not, Query, TsVector, Word, parse_query
 from shardforge.sql.types.values import Array
+from shardforge.storage.rows.lexemes import entries_of
 
 Places = tuple[int, ...]
 Find = Callable[[Word], "Places | None"]
@@ -28,21 +29,15 @@ def finder(vector: TsVector) -> Find:
 
     def find(word: Word) -> Places | None:
         yield_point()
-        at = bisect_left(vector, (word.lexeme,))
+        entries = entries_of(vector, word.lexeme, word.prefix)
+        if not entries:
+            return None
         found: list[Places] = []
-        while at < len(vector) and (
-            vector[at][0].startswith(word.lexeme) if word.prefix else vector[at][0] == word.lexeme
-        ):
-            places = vector[at][1]
-            if word.weights and places:
-                places = tuple(place for place in places if word.weights >> (place & 3) & 1)
-                if places:
-                    found.append(places)
-            else:
+        for _, places in each(entries):
+            if not (word.weights and places):
                 found.append(places)
-            at += 1
-            if at % ROWS == 0:
-                yield_point()
+            elif wanted := tuple(place for place in places if word.weights >> (place & 3) & 1):
+                found.append(wanted)
         if len(found) <= 1:
             return found[0] if found else None
         return tuple(sorted({place for places in each(found) for place in places}))
@@ -154,6 +149,14 @@ def _words(tree: Query) -> list[Word]:
     return list(dict.fromkeys(in_order(_words(tree.left) + _words(tree.right), lambda word: word.lexeme)))
 
 
+@lru_cache(maxsize=64)
+def _ranked_words(query: str) -> list[Word]:
+    """The different words of a query, in order. Each row asks for them."""
+    tree = parse_query(query)
+    return [] if tree is None else _words(tree)
+
+
+@lru_cache(maxsize=256)
 def _distance(steps: int) -> float:
     return 1e-30 if steps > 100 else single(1.0 / (1.005 + 0.05 * math.exp(steps / 1.5 - 2)))
 
@@ -173,11 +176,9 @@ def _rank_any(words: list[Word], find: Find, weights: tuple[float, ...]) -> floa
 
 def _rank_together(words: list[Word], find: Find, weights: tuple[float, ...]) -> float:
     total = -1.0
-    found = [find(word) for word in words]
+    found = [places for word in words if (places := find(word)) is not None]
     for number, places in enumerate(found):
         for before in each(found[:number]):
-            if places is None or before is None:
-                continue
             for one in places or _NOWHERE:
                 yield_point()
                 for other in each(before or _NOWHERE):
@@ -213,7 +214,7 @@ def rank(weights: Array | None, vector: TsVector, query: str, method: int = 0) -
     tree = parse_query(query)
     if not vector or tree is None:
         return 0.0
-    words, find, given = _words(tree), finder(vector), _weights(weights)
+    words, find, given = _ranked_words(query), finder(vector), _weights(weights)
     together = isinstance(tree, Both) and tree.op != "|" and len(words) > 1
     found = _rank_together(words, find, given) if together else _rank_any(words, find, given)
     return _normalized(1e-20 if found < 0 else found, vector, method, base=math.log(2.0))
@@ -266,7 +267,7 @@ def rank_by_covers(weights: Array | None, vector: TsVector, query: str, method: 
         return 0.0
     find, given = finder(vector), _weights(weights)
     words: dict[int, set[Word]] = {}
-    for word in _words(tree):
+    for word in _ranked_words(query):
         for place in each(find(word) or ()):
             words.setdefault(place, set()).add(word)
     places = [_Occurrence(place >> 2, place & 3, frozenset(words[place])) for place in each(sorted(words))]

@@ -1,0 +1,125 @@
+"""A stored tsvector, which is searched without being parsed. PURE.
+
+The stored text is JSON without blanks, with the lexemes in order: `[["cat",[4,12]],["dog",[]]]`.
+Invariant: a lazy vector equals the tuple of its entries, and has that tuple's order and hash.
+"""
+
+from __future__ import annotations
+
+import re
+from abc import abstractmethod
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from functools import total_ordering
+from json.encoder import encode_basestring
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from shardforge.errors import StorageError
+from shardforge.scheduler.chunks import SHORT
+
+Entry: TypeAlias = tuple[str, tuple[int, ...]]
+
+LAZY_BYTES_MAX: Final = SHORT * len('["",[]],')
+"""The entries of such a text fit into one tuple, and are far from the limit of a tsvector's size."""
+_decode: Final = msgspec.json.Decoder(tuple[Entry, ...]).decode
+_ENTRY: Final = re.compile(rb'\["(?:[^"\\]++|\\.)*+",\[[\d,]*+\]\]')
+
+
+def entries_of(vector: Sequence[Entry], lexeme: str, prefix: bool) -> Sequence[Entry]:
+    """The entry of a lexeme, if the vector has it; with `prefix`, the entries of all that begin so."""
+    if type(vector) is not tuple and isinstance(vector, LazyVector):
+        return vector.find(lexeme, prefix)
+    at = bisect_left(vector, (lexeme,))
+    if prefix:
+        return vector[at : bisect_left(vector, True, at, key=lambda entry: not entry[0].startswith(lexeme))]
+    return (vector[at],) if at < len(vector) and vector[at][0] == lexeme else ()
+
+
+@total_ordering
+class LazyVector(Sequence[Entry]):
+    """A tsvector whose entries are made when they are first needed. Its stored text has about `size` bytes."""
+
+    __slots__ = ("_entries", "size")
+    _entries: Sequence[Entry] | None
+    size: int
+
+    @abstractmethod
+    def find(self, lexeme: str, prefix: bool) -> Sequence[Entry]:
+        """The answer of `entries_of`, without making the other entries."""
+
+    @abstractmethod
+    def _made(self) -> Sequence[Entry]:
+        """All entries, as a tuple."""
+
+    @property
+    def entries(self) -> Sequence[Entry]:
+        """The tuple that this vector stands for."""
+        if self._entries is None:
+            self._entries = self._made()
+        return self._entries
+
+    def __len__(self) -> int:
+        return len(self.entries)
+
+    def __iter__(self) -> Iterator[Entry]:
+        return iter(self.entries)
+
+    def __getitem__(self, at: Any) -> Any:
+        return self.entries[at]
+
+    def __eq__(self, other: object) -> bool:
+        return other is not None and self.entries == other  # `None in arguments` must not make the entries
+
+    def __lt__(self, other: Any) -> bool:
+        return bool(self.entries < other)
+
+    def __hash__(self) -> int:
+        return hash(self.entries)
+
+    def __sizeof__(self) -> int:
+        return object.__sizeof__(self) + self.size
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return tuple, (self.entries,)
+
+    def __repr__(self) -> str:
+        return repr(self.entries)
+
+
+class StoredVector(LazyVector):
+    """A tsvector as a row has it, of at most LAZY_BYTES_MAX."""
+
+    __slots__ = ("stored",)
+
+    def __init__(self, stored: bytes) -> None:
+        self.stored, self.size, self._entries = stored, len(stored), None
+
+    def __bool__(self) -> bool:
+        return self.stored != b"[]"
+
+    def _made(self) -> Sequence[Entry]:
+        return parse_entries(self.stored)
+
+    def find(self, lexeme: str, prefix: bool) -> Sequence[Entry]:
+        """Quotes within lexemes are escaped. So `["` begins an entry, or it ends a lexeme and a comma follows."""
+        if lexeme[:1] in ("", ",") or len(lexeme) > self.size:
+            return entries_of(self.entries, lexeme, prefix)
+        stored, name = self.stored, encode_basestring(lexeme).encode()
+        needle = b"[" + (name[:-1] if prefix else name)
+        start = stored.find(needle)
+        if start < 0:
+            return ()
+        last = _ENTRY.match(stored, stored.rfind(needle) if prefix else start)
+        if last is None:  # it is damaged, and parsing says how
+            return entries_of(self.entries, lexeme, prefix)
+        return parse_entries(b"[%b]" % stored[start : last.end()])
+
+
+def parse_entries(text: bytes) -> Sequence[Entry]:
+    """The entries of a stored text. Raises: XX001."""
+    try:
+        return _decode(text)
+    except (msgspec.DecodeError, ValueError) as error:
+        raise StorageError(f"row cannot be read: {error}", "XX001") from error
