@@ -143,15 +143,22 @@ def _refusal(name: str, field: str, type_name: str) -> Exception:
     return not_supported(name, type_name) if field else not_recognized(name, type_name)
 
 
+def _epoch(value: int, numeric: bool) -> Number:
+    micros = value - UNIX_EPOCH_USECS
+    return Decimal(micros).scaleb(-6) if numeric else micros / USECS_PER_SECOND
+
+
 def _timestamp(name: str, value: int, numeric: bool) -> Number | None:
     name = abridged(name).lower()
     field = find_field(name)
     if is_timestamp_infinite(value):
         return _infinite(name, field, value > 0, _TIMESTAMP, numeric, False)
+    if field == "epoch":
+        return _epoch(value, numeric)
     fields = split(value)
     if field == "julian":
         return _julian(fields, numeric)
-    found = _Scaled(value - UNIX_EPOCH_USECS, 6) if field == "epoch" else _moment_field(field, fields)
+    found = _moment_field(field, fields)
     if found is None:
         raise _refusal(name, field, _TIMESTAMP)
     return _numeric(found) if numeric else _double(found)
@@ -162,6 +169,8 @@ def _timestamptz(ctx: EvalContext, name: str, value: int, numeric: bool) -> Numb
     field = find_field(name)
     if is_timestamp_infinite(value):
         return _infinite(name, field, value > 0, _TIMESTAMPTZ, numeric, True)
+    if field == "epoch":
+        return _epoch(value, numeric)
     offset = zone_of(ctx).offset_at(value)
     fields = split(value + offset * USECS_PER_SECOND)
     if field == "julian":
@@ -169,8 +178,6 @@ def _timestamptz(ctx: EvalContext, name: str, value: int, numeric: bool) -> Numb
     found: _Scaled | None
     if field in _ZONE_FIELDS:
         found = _Scaled(_zone_field(field, offset))
-    elif field == "epoch":
-        found = _Scaled(value - UNIX_EPOCH_USECS, 6)
     else:
         found = _moment_field(field, fields)
     if found is None:

@@ -5,6 +5,8 @@ Source: PostgreSQL 15, section 9.9.1 and its unit key words.
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from shardforge.errors import QueryError
 from shardforge.sql.types.datetime.interval_text import UNITS
 from shardforge.sql.types.datetime.tokens import WORDS, Word
@@ -18,12 +20,14 @@ _EXTRA = {
 }
 
 
+@lru_cache(maxsize=64)
 def find_unit(name: str) -> str:
     """The field a unit name means, aliases and PostgreSQL's ten-letter cut included; "" when unknown."""
     key = name[:10]
     return UNITS.get(key) or _EXTRA.get(key, "")
 
 
+@lru_cache(maxsize=64)
 def find_field(name: str) -> str:
     """Look up a unit as `find_unit` does, or a field that only EXTRACT knows: epoch, dow, julian and so on."""
     unit = find_unit(name)

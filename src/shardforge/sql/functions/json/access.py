@@ -14,7 +14,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.json.binary import array_index, bad_parameter
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.json.codecs import quote
-from shardforge.sql.types.json.outline import outline
+from shardforge.sql.types.json.outline import member, member_of, outline
 from shardforge.sql.types.json.text import Node, scan
 from shardforge.sql.types.values import Array
 
@@ -27,14 +27,6 @@ def _plain(text: str, node: Node | None) -> str | None:
     if node is None or node.kind == "null":
         return None
     return node.text if node.kind == "string" else text[node.start : node.end]
-
-
-def _member(node: Node, key: str) -> Node | None:
-    found = None
-    for name, item in node.fields:
-        if name == key:
-            found = item
-    return found
 
 
 def _item(node: Node, index: int) -> Node | None:
@@ -52,20 +44,22 @@ def _path(text: str, path: Sequence[str | None]) -> Node | None:
             index = array_index(key)
             node = None if index is None else _item(node, index)
         else:
-            node = _member(node, key)
+            node = member_of(node, key)
     return node
 
 
-@implements("json_object_field")
-def object_field(text: str, key: str) -> str | None:
-    """value -> 'key'."""
-    return _slice(text, _member(outline(text), key))
+implements("json_object_field")(member)
 
 
 @implements("json_object_field_text")
 def object_field_text(text: str, key: str) -> str | None:
     """value ->> 'key'."""
-    return _plain(text, _member(outline(text), key))
+    found = member(text, key)
+    if found is None or found == "null":
+        return None
+    if found[0] != '"':
+        return found
+    return outline(found).text if "\\" in found else found[1:-1]
 
 
 @implements("json_array_element")

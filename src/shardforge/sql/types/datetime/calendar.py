@@ -7,6 +7,7 @@ ranges) and appendix B.7 of its manual (Julian days).
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import NamedTuple
 
 USECS_PER_SECOND = 1_000_000
@@ -69,8 +70,9 @@ def julian_of(year: int, month: int, day: int) -> int:
     return year * 365 - 32167 + year // 4 - century + century // 4 + 7834 * month // 256 + day
 
 
+@lru_cache(maxsize=4096)
 def date_of_julian(julian: int) -> tuple[int, int, int]:
-    """Year, month and day of a Julian day number."""
+    """Year, month and day of a Julian day number. Most rows of a table share their day with others."""
     julian += 32044
     quad = julian // 146097
     extra = (julian - quad * 146097) * 4 + 3

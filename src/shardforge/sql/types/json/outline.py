@@ -9,6 +9,8 @@ import json
 import re
 from typing import Final
 
+import msgspec
+
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.json.text import Node, members_in, scan, too_deep
@@ -25,11 +27,12 @@ def _nothing(_: object) -> None:
 _SKIPPING: Final = json.JSONDecoder(parse_int=str, parse_float=str)
 _SKIPPING_MUCH: Final = json.JSONDecoder(object_pairs_hook=_nothing, parse_int=_nothing, parse_float=_nothing)
 """Slower, but it leaves little to free."""
+_members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def has_odd_escape(text: str) -> bool:
     """Whether the text has an escape that strings may not be able to hold."""
-    return any(text.find(escape) >= 0 for escape in ("\\u0000", "\\ud", "\\uD"))
+    return "\\" in text and any(text.find(escape) >= 0 for escape in ("\\u0000", "\\ud", "\\uD"))
 
 
 def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
@@ -49,6 +52,28 @@ def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
         return _value(text, at, skip)
     except RecursionError:
         raise too_deep() from None
+
+
+def member(text: str, key: str) -> str | None:
+    """The text of the last member with this key; None if there is none, or this is no object. Raises: as `outline`."""
+    if len(text) <= sliced.STRETCH and text.startswith("{") and not has_odd_escape(text):
+        try:
+            raw = _members(text).get(key)
+        except (RecursionError, msgspec.DecodeError):
+            pass  # the outline decides what is an error, and has the words for it
+        else:
+            return None if raw is None else bytes(raw).decode()
+    node = member_of(outline(text), key)
+    return None if node is None else text[node.start : node.end]
+
+
+def member_of(node: Node, key: str) -> Node | None:
+    """The last member with this key."""
+    found = None
+    for name, item in node.fields:
+        if name == key:
+            found = item
+    return found
 
 
 def _space(text: str, at: int) -> int:
