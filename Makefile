@@ -24,7 +24,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} $(RUNS)/bin/shardforge start
@@ -132,6 +132,9 @@ bench-tpcc: $(READY) $(RUNS)/.ready  ## TPC-C on one node, three nodes and Postg
 bench-application: $(READY) $(RUNS)/.ready  ## the queries of ORMs, and job queues, beside PostgreSQL; about 3 minutes
 	$(RUNS)/bin/python -m bench.application
 	$(RUNS)/bin/python -m bench.queues
+
+bench-applications: $(READY) $(RUNS)/.ready  ## Wagtail, Synapse and Prefect beside PostgreSQL, with their answers compared; installs them; about 10 minutes
+	$(RUNS)/bin/python -m bench.applications
 
 kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.kill --kills 200

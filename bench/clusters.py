@@ -86,9 +86,9 @@ def three_shardforge(*, metrics: bool = False, start: Callable[..., Running] = s
     return three
 
 
-def three_postgres() -> Three:
-    """A primary whose commits wait for any one of two synchronous standbys."""
-    members = [start_postgres()]
+def three_postgres(*settings: str) -> Three:
+    """A primary whose commits wait for any one of two synchronous standbys. All have the `name=value` settings."""
+    members = [start_postgres(*settings)]
     three = Three(members)
     try:
         for name in ("s1", "s2"):

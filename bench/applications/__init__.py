@@ -1,0 +1,1 @@
+"""Wagtail, Synapse and Prefect, each on PostgreSQL and on ShardForge."""
