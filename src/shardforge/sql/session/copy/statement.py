@@ -84,7 +84,8 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
         return _copy_out(session.settings, outcome, changefeed.COLUMNS, form)
     form, query, relation, known = _what_to_copy(session, node)
     part = str(query) if relation else "query"  # the query of a table follows from the catalog, not from the text
-    inner = await prepare_locked(session, replace(prepared.statement, node=query), part=part)
+    lifts = not form.columns  # the digits of a literal decide the type of a column of Arrow
+    inner = await prepare_locked(session, replace(prepared.statement, node=query), part=part, lifts=lifts)
     if inner.columns is None:
         into = query.get("SelectStmt", {}).get("intoClause")
         if into is not None:

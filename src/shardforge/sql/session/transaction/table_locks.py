@@ -25,11 +25,12 @@ async def prepare_locked(
     variables: Variables | None = None,
     *,
     part: str | None,
+    lifts: bool = True,
 ) -> Prepared:
     """A query inside another statement, with its tables locked: its columns stay what they are."""
     session.transaction()  # the locks end with it
     while True:
-        prepared = session.runner.prepare_part(statement, types, variables, part=part)
+        prepared = session.runner.prepare_part(statement, types, variables, part=part, lifts=lifts)
         await _lock_tables(session, prepared)
         if session.is_fresh(prepared):
             return prepared
