@@ -156,6 +156,7 @@ evaluation-soak: $(READY) $(RUNS)/.ready  ## 20,000 random statements whose func
 
 plan-soak: $(READY) $(RUNS)/.ready  ## 50,000 random queries with and without the planner's rules and paths, beside PostgreSQL; about half an hour
 	$(RUNS)/bin/python -m tests.plans.compare --count 50000
+	KEPT_PLAN_SEEDS=100 $(RUNS)/bin/python -m pytest -q $(WORKERS) tests/sim/test_kept_plans.py
 
 failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the controller of three fifty times under writers; about 5 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.failover --kills 50

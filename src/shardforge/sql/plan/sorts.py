@@ -57,7 +57,7 @@ def _count(expression: Expression | None, absent: float) -> float:
         return absent
     if isinstance(expression, tree.Const):
         return absent if expression.value is None else max(float(expression.value), 0.0)
-    return UNKNOWN_ROWS
+    return (isinstance(expression, tree.Param) and expression.expected) or UNKNOWN_ROWS
 
 
 def plan_sort(context: PlanContext, sort: tree.Sort, want: Want, top: Top | None = None) -> Node:

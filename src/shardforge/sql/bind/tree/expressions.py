@@ -32,6 +32,8 @@ class Param:
     index: int
     type: int
     typmod: int = -1
+    expected: int = 0
+    """About the value of a LIMIT that was a literal; 0 for any other parameter."""
 
 
 @tree_node

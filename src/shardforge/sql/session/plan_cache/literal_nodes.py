@@ -1,7 +1,7 @@
 """The literals of a text found again in its parse tree, and replaced by parameters there.
 
 A literal is replaced only where the tree has a constant of its value at its place, and never where the grammar or the
-binder takes a constant for something else than a value: ordinals, LIMIT, type modifiers, the fields of an interval, and
+binder takes a constant for something else than a value: ordinals, type modifiers, the fields of an interval, and
 the predicate by which ON CONFLICT finds an index.
 """
 
@@ -11,8 +11,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from shardforge.sql.parse import Literal, Node, Value
+from shardforge.sql.session.plan_cache.templates import LIMIT_MIN
 
-_VERBATIM = frozenset({"typeName", "limitCount", "infer", "colDeflist", "coldeflist"})
+_VERBATIM = frozenset({"typeName", "infer", "colDeflist", "coldeflist"})
 """Fields under which no literal becomes a parameter."""
 _ORDINALS = frozenset({"groupClause", "distinctClause", "content"})
 """Lists in which a bare constant is the number of a column (`content`: of a grouping set)."""
@@ -23,6 +24,8 @@ class LiteralNodes:
 
     def __init__(self, places: Sequence[Literal], values: Sequence[Value]) -> None:
         self._values = values
+        self.limits: set[int] = set()
+        """The literals that `lift` has found to be the count of a LIMIT."""
         self._sites: dict[int, tuple[int, bool]] = {}
         for index, place in enumerate(places):
             self._sites[place.location] = (index, False)
@@ -53,11 +56,21 @@ class LiteralNodes:
                 or (name == "TypeCast" and "typmods" in inner["typeName"] and _interval(inner))
             ):
                 made[name] = inner
+            elif name == "limitCount":
+                made[name] = self._limit(inner, kept, found)
             elif name in _ORDINALS and isinstance(inner, list):
                 made[name] = [item if "A_Const" in item else self._inside(item, kept, found) for item in inner]
             else:
                 made[name] = self._inside(inner, kept, found)
         return made
+
+    def _limit(self, node: Node, kept: set[int], found: dict[int, bool]) -> Node:
+        constant = node.get("A_Const", {})
+        site = self._sites.get(constant.get("location", 0)) if "ival" in constant else None
+        if site is None or site[1] or not self._agrees(constant, *site):
+            return node
+        self.limits.add(site[0])
+        return self._constant(node, kept, found) if constant["ival"].get("ival", 0) >= LIMIT_MIN else node
 
     def _constant(self, node: Node, kept: set[int], found: dict[int, bool]) -> Node:
         constant = node["A_Const"]

@@ -4,7 +4,7 @@
 
 The first statement of a template is bound twice: as it is, and with its literals as parameters of the types that
 PostgreSQL gives them (strings: none yet). The second tree is planned and kept only when putting the values in gives the
-first; what cannot be a parameter (ordinals, type modifiers, LIMIT, names of sequences) is part of the key instead.
+first; what cannot be a parameter (ordinals, type modifiers, names of sequences) is part of the key instead.
 Binding a parameter never sees its value, so what the comparison proves for one value holds for all that the type's
 input function takes; for any other value the statement is prepared from its own text, and that reports the error.
 """
@@ -27,12 +27,11 @@ from shardforge.sql.session.commands.rules import rules_for
 from shardforge.sql.session.plan_cache.literal_nodes import LiteralNodes
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.statements import planned
-from shardforge.sql.session.plan_cache.templates import Conversion, Form, TemplatePlan
+from shardforge.sql.session.plan_cache.templates import LIMIT_MIN, Conversion, Form, TemplatePlan
 from shardforge.sql.session.plan_cache.tree_equality import compare, folded
 from shardforge.sql.types import oids
 
 if TYPE_CHECKING:
-    from shardforge.sql.catalog.snapshot import CatalogSnapshot
     from shardforge.sql.session.plan_cache.lookup import Request
     from shardforge.sql.session.plan_cache.recording import RecordingCatalog
     from shardforge.sql.session.settings.values import Settings
@@ -65,15 +64,16 @@ def prepare(
         is_padded = not request.part and len(literals(statement.text)) != len(values)
         general = parse(filled(template, values))[0] if is_padded else statement
         try:
-            kept, plan = Parameterization(general, template, values, catalog, settings, path).plan() or (None, None)
+            found = Parameterization(general, template, values, catalog, settings, path).plan()
         except (QueryError, RecursionError, _DependsOnNowError):
             return None  # that says nothing of other values, and the statement's own text gives an error its position
-        form = forms.get(key)
-        if form is None or kept is None or form.kept != kept:
-            form = Form(kept, catalog.dependencies)
-            forms.put(key, form)
-        if plan is None:
+        if found is None:
+            forms.put(key, Form(None, catalog.dependencies))
             return None
+        (new, plan), form = found, forms.get(key)
+        if form is None or (form.kept, form.limits) != (new.kept, new.limits):
+            form = new
+            forms.put(key, form)
         plan.prepared.part = request.part
         form.add(values, plan)
     return plan.with_values(statement.text, values, settings)
@@ -86,7 +86,7 @@ class Parameterization:
     statement: Statement
     template: str
     values: tuple[Value, ...]
-    catalog: CatalogSnapshot
+    catalog: RecordingCatalog
     settings: Settings
     search_path: tuple[str, ...]
 
@@ -100,8 +100,8 @@ class Parameterization:
             kept_literals=kept,
         )
 
-    def plan(self) -> tuple[tuple[int, ...], TemplatePlan] | None:
-        """The literals that have to stay, and the plan for any values of the others. Raises as binding does."""
+    def plan(self) -> tuple[Form, TemplatePlan] | None:
+        """A form that tells which literals stay, and the plan for any values of the others. Raises as binding does."""
         exact: tree.BoundStatement | None = None
         nodes = LiteralNodes(literals(self.statement.text), self.values)
         kept: set[int] = set()
@@ -126,8 +126,11 @@ class Parameterization:
                 return None
             if not found.different:
                 derived = {id(call): call for call in constant_calls(bound)} | found.conversions
-                plan = self._plan(bound, environment, conversions, tuple(derived.values()))
-                return None if plan is None else (tuple(sorted(kept)), plan)
+                counts = {index: int(self.values[index]) for index in sorted(nodes.limits)}
+                limits = {index: count for index, count in counts.items() if index not in kept or count < LIMIT_MIN}
+                form = Form(tuple(sorted(kept - limits.keys())), self.catalog.dependencies, tuple(limits))
+                plan = self._plan(bound, environment, conversions, tuple(derived.values()), limits)
+                return None if plan is None else (form, plan)
             kept |= found.different
         return None
 
@@ -160,11 +163,12 @@ class Parameterization:
         environment: BindEnvironment,
         conversions: tuple[Conversion, ...],
         derived: tuple[tree.Expression, ...],
+        limits: Mapping[int, int],
     ) -> TemplatePlan | None:
         if walk.is_volatile(bound) and walk.has(bound, *_MATCHING):
             return None
         without_tree: Node = {next(iter(self.statement.node)): {}}
-        general = folded(bound, derived, len(self.values))
+        general = folded(bound, derived, len(self.values), limits)
         try:
             prepared = planned(Statement(without_tree, ""), general, environment)
             functions = tuple([compile_expression(expression, {}) for expression in derived])

@@ -16,6 +16,8 @@ from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.types.registry import input_function
 
+LIMIT_MIN: Final = 2
+"""A smaller LIMIT stays in the plan, because the planner has rules for single rows."""
 _VARIANTS_MAX: Final = 64
 """Plans kept of one template."""
 
@@ -72,10 +74,18 @@ class Form:
     kept: tuple[int, ...] | None
     dependencies: Dependencies
     """While these hold, the same literals have to stay."""
+    limits: tuple[int, ...] = ()
+    """The literals that are counts of LIMIT. A plan suits counts of about one size."""
     plans: dict[tuple[Value, ...], TemplatePlan] = field(default_factory=dict)
 
     def _key(self, values: tuple[Value, ...]) -> tuple[Value, ...]:
-        return tuple([values[index] for index in self.kept]) if self.kept else ()
+        if not self.kept and not self.limits:
+            return ()
+        key: list[Value] = [values[index] for index in self.kept or ()]
+        for index in self.limits:
+            count = int(values[index])
+            key.append(count if count < LIMIT_MIN else LIMIT_MIN + count.bit_length() // 2)
+        return tuple(key)
 
     def plan_for(self, values: tuple[Value, ...]) -> TemplatePlan | None:
         """The plan that these values need. It may be outdated."""

@@ -7,7 +7,7 @@ and `folded` makes such conversions parameters of their own, so that they too ar
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -68,10 +68,18 @@ def _blame(general: Any, made: Comparison) -> bool:
     return bool(indexes)
 
 
-def folded(general: Any, conversions: Sequence[tree.Expression], first: int) -> Any:
-    """The tree with a parameter for each of the conversions, numbered from `first`."""
+def folded(general: Any, conversions: Sequence[tree.Expression], first: int, limits: Mapping[int, int]) -> Any:
+    """The tree with a parameter for each of the conversions, numbered from `first`.
+
+    `limits` has the values of the parameters that are counts of LIMIT. Each of these is converted to a bigint.
+    """
+
+    def expected(conversion: tree.Expression) -> int:
+        given = conversion.args[0] if isinstance(conversion, tree.Call) and conversion.args else None
+        return limits.get(given.index, 0) if isinstance(given, tree.Param) else 0
+
     by_id = {
-        id(conversion): tree.Param(first + offset, conversion.type, conversion.typmod)
+        id(conversion): tree.Param(first + offset, conversion.type, conversion.typmod, expected(conversion))
         for offset, conversion in enumerate(conversions)
     }
     return walk.replaced(general, by_id) if by_id else general
