@@ -10,6 +10,7 @@ from bench.applications.base import WORDS, Application
 
 VARYING = re.compile(
     r'(?<=")[A-Za-z0-9]{64}(?=")'  # a form's token
+    r"|(?:page|model)(?= log entries)"  # Wagtail takes this word from the first of a set of classes
     r"|[Jj]ust now|\d+\sminutes? ago|\d\d:\d\d(?= by )"
     r"|[A-Z][a-z]+\.? \d+, \d{4}(?:, (?:\d+(?::\d\d)? [ap]\.m\.|noon|midnight))?"
 )
