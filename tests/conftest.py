@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import inspect
+import logging
 import os
 from collections.abc import Iterator
 
@@ -14,6 +15,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadFileScheduling
 
+from shardforge.adapters import logs
 from shardforge.scheduler import fast_paths, yielding
 from shardforge.telemetry import COMPILED
 from tests.e2e.servers import logged_fast_path_failures
@@ -64,6 +66,15 @@ def old_objects_rest() -> None:
     """The collector need not look through all modules, and what earlier files have cached, again and again."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def loggers_as_in_a_new_process() -> None:
+    """A node sets the levels of its process's loggers. Which file a worker has run before this one is chance."""
+    for name in (logs.ROOT, *logs.FILES):
+        logger = logging.getLogger(name)
+        logger.setLevel(logging.NOTSET)
+        logger.propagate = True
 
 
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
