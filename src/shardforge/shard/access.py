@@ -17,7 +17,7 @@ from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId, ShardId, Timestamp
 from shardforge.ports import Clock, Network
 from shardforge.shard.calls import pack, unpack
-from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, ShardDescriptor, Span
+from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START, ShardDescriptor, Span
 from shardforge.shard.host import Host
 from shardforge.shard.leader.messages import (
     METHOD,
@@ -54,6 +54,11 @@ PAUSE_SECONDS_MAX: Final = 0.25
 LOCATE_SECONDS: Final = 0.5
 COPY_SECONDS: Final = 2.0
 """How long a follower is given to catch up, for work that reads its files."""
+APPLY_SECONDS: Final = 0.005
+"""How long a reader waits for its replica to apply entries that it has, before it asks the leader."""
+READ_SHARDS_MAX: Final = 16
+UNREAD_DRAWS_MAX: Final = 32
+"""A shard's read index is no longer fetched with timestamps after so many were drawn without a read of it."""
 
 
 class Shard:
@@ -82,6 +87,9 @@ class Shard:
         """The replica on this node has every commit up to this timestamp."""
         self._offer = (0, 0)
         """A later timestamp, and the entry that the replica has to apply for it."""
+        self._expected = 0
+        """The timestamp up to which the leader has told the replica to apply at once."""
+        self.unread_draws = 0
 
     def retire(self) -> None:
         """Another handle has taken the place of this one."""
@@ -177,6 +185,7 @@ class Shard:
         if timestamp > self._copied:
             return None
         self._access.replica_reads += 1
+        self.unread_draws = 0
         return copy
 
     def offer(self, timestamp: int, index: int) -> None:
@@ -190,6 +199,28 @@ class Shard:
             self._copy, self._copied = ShardReader(replica), 0
         if timestamp > self._offer[0]:
             self._offer = timestamp, index
+        self._access.note_read(self)
+
+    def expect(self, timestamp: int, index: int) -> None:
+        """A read index has come with its timestamp, and the replica is about to apply that entry; 0 is none."""
+        copy = self._copy
+        if index and copy is not None and timestamp > self._offer[0]:
+            if copy.replica.applied >= self._offer[1]:
+                self._copied = self._offer[0]
+            self._offer, self._expected = (timestamp, index), timestamp
+
+    async def catches_up(self, timestamp: int) -> bool:
+        """Wait for a replica that is about to have the commits up to a timestamp. True: `reader` is worth a look."""
+        copy, index = self._copy, self._offer[1]
+        if copy is None or not self._copied < timestamp <= self._expected or not copy.is_current():
+            return False
+        applied = Signal()
+        if copy.replica.last_index < index or not copy.replica.when_applied(index, applied.send):
+            return False
+        if await applied.wait(APPLY_SECONDS):
+            return True
+        self._expected = 0
+        return False
 
     async def copy_at(self, timestamp: Timestamp, spans: Sequence[Bounds] = ()) -> Replica | None:
         """This node's replica, once its engine has every commit for which `Close` waits. Raises: as `ask`."""
@@ -216,6 +247,7 @@ class Access:
         """Each is called when the map has changed."""
         self.replica_reads = 0
         """How often a replica was read here that another node leads."""
+        self._read: list[Shard] = []
         self._nodes = nodes
         self._clock = clock
         self._searches: dict[NodeId, asyncio.Future[bytes]] = {}
@@ -235,6 +267,21 @@ class Access:
         """Why a shard has stopped that no other node can lead."""
         replica = self.host.find(shard.id)
         return replica.failure if replica is not None and replica.alone else None
+
+    # ---- read indexes that come with timestamps --------------------------------------------------
+
+    def note_read(self, shard: Shard) -> None:
+        """A read has called a leader, though this node has a replica."""
+        shard.unread_draws = 0
+        if shard.node == self.router.shard_of(META_START).node and shard not in self._read:
+            self._read = [*self._read, shard][-READ_SHARDS_MAX:]
+
+    def read_lately(self) -> list[Shard]:
+        """The shards whose read indexes are worth asking for with the next timestamp."""
+        for shard in self._read:
+            shard.unread_draws += 1
+        self._read = [shard for shard in self._read if shard.unread_draws <= UNREAD_DRAWS_MAX and not shard.retired]
+        return self._read
 
     # ---- calls that follow moves -----------------------------------------------------------------
 

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Protocol
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Protocol
 
-from shardforge.ids import NodeId, TxnId
+from msgspec.structs import replace
+
+from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.shard.access import Access
 from shardforge.shard.calls import Calls
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.host import Host
+from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.messages import Location
-from shardforge.shard.leader.reads import RemoteFilters
+from shardforge.shard.leader.reads import RemoteFilters, read_index_for
 from shardforge.shard.leader.rollcall import LIVING, ROLL_CALL, Claim
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.oracle.messages import Draw, Join, Leave, Renew, Reserve
+from shardforge.shard.oracle.messages import Draw, Join, Leave, News, Renew, Reserve
 from shardforge.shard.oracle.timekeeper import Timekeeper
 from shardforge.shard.waiting import Tasks
 
@@ -67,7 +70,7 @@ class ShardServices:
             self.access, authority, self.oracle, calls, clock, blocking, retention_us, remote_filters
         )
         self.watches = Watches(leaders)
-        leaders.handle(Draw, lambda _, call: authority.draw(call))
+        leaders.handle(Draw, self._on_draw)
         leaders.handle(Reserve, lambda _, call: authority.reserve(call))
         leaders.handle(Join, lambda _, call: authority.join(call))
         leaders.handle(Renew, lambda _, call: authority.renew(call))
@@ -77,6 +80,14 @@ class ShardServices:
     def controller(self) -> NodeId | None:
         """The node that leads the meta shard, as far as this one has heard."""
         return self.access.router.shard_of(META_START).node or None
+
+    def _on_draw(self, _meta: Leader, call: Draw) -> News | Coroutine[Any, Any, News]:
+        news = self.authority.draw(call)
+        if not call.shards or not isinstance(news, News):
+            return news
+        led, timestamp = self.leaders.led, Timestamp(news.numbers[-1])
+        indexes = [read_index_for(call.reader, led.get(shard), tenure, timestamp) for shard, tenure in call.shards]
+        return replace(news, indexes=indexes)
 
     async def _on_roll_call(self, asked: tuple[int, Location, int]) -> tuple[list[Claim], bool]:
         if asked[1].node != self.host.node:

@@ -37,7 +37,12 @@ async def values_at(access: Access, keys: Sequence[bytes], timestamp: Timestamp)
     for key in keys:
         if len(found) % ROWS == ROWS - 1:
             yield_point()
-        entry = version_now(access.router.shard_of(key), key, timestamp)
+        shard = access.router.shard_of(key)
+        entry = version_now(shard, key, timestamp)
+        if entry is None and not left:
+            takes_long()
+            if await shard.catches_up(timestamp):
+                entry = version_now(shard, key, timestamp)
         if entry is None:
             left.append(len(found))
         found.append(None if entry is None else entry[1])

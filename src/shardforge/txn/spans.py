@@ -88,6 +88,7 @@ class SpanScan(Scan):
             versions = self._begun = VersionScan(self._timestamp, self.reverse)
         found: Chunk = []
         self.numbers = []
+        waited = False
         while len(found) < goal and (self._first < self._last or self._number + 1 < len(self.spans)):
             if versions.is_due:
                 if found:
@@ -108,6 +109,9 @@ class SpanScan(Scan):
             if found:
                 break
             takes_long()
+            if shard is not None and not waited and await shard.catches_up(self._timestamp):
+                waited = True
+                continue
             try:
                 await (self._begin_streamed() if shard is None else self._ask(shard, found, goal))
             except MovedError:

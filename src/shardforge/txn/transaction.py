@@ -210,7 +210,7 @@ class Transaction:
                 await self.past_timestamp()
             drawn = coordinator.oracle.try_next()
             if drawn is None:
-                drawn = await coordinator.oracle.next()
+                drawn = await coordinator.oracle.next_snapshot()
             coordinator.membership.check()
             if self.as_of:
                 drawn = await coordinator.past(self.as_of, drawn)

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import INFINITY, Timestamp, TxnId
+from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
 from shardforge.scheduler.yielding import ROWS, each, preemptible, run_preemptible, yield_now, yield_point
 from shardforge.shard.command import KeyValue, intent_at
 from shardforge.shard.leader.leader import Leader, lost_locks
@@ -79,6 +79,16 @@ def _admit(leader: Leader, timestamp: Timestamp) -> None:
 def _read_index(leader: Leader, timestamp: Timestamp) -> int:
     _admit(leader, timestamp)
     return leader.replica.applied if timestamp != INFINITY and leader.closed_below(timestamp) == timestamp else 0
+
+
+def read_index_for(reader: NodeId, leader: Leader | None, tenure: int, timestamp: Timestamp) -> int:
+    """The read index of a timestamp that was just drawn, or 0. The reader's replica is told to apply that entry."""
+    if leader is None or leader.tenure != tenure or not leader.reads_at(timestamp):
+        return 0
+    index = _read_index(leader, timestamp)
+    if index:
+        leader.replica.tell_commits(reader)
+    return index
 
 
 # ---- keys ----------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, Timestamp
-from shardforge.shard.access import Access
+from shardforge.shard.access import Access, Shard
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.messages import Call, MovedError
 from shardforge.shard.ledger import Roster
@@ -44,6 +44,8 @@ class Oracle:
         self._access = access
         self._tasks = tasks
         self._waiting: list[asyncio.Future[Timestamp]] = []
+        self._reading = False
+        """Whether one of those who wait will read at its timestamp."""
         self._under_way: list[Timestamp] = []
         """`last` at the beginning of each request."""
         self._dated = Timestamp(0)
@@ -101,6 +103,9 @@ class Oracle:
 
     async def ask(self, call: Call) -> Sequence[int]:
         """Call the controller, take over its news, and return their numbers."""
+        return (await self._news(call)).numbers
+
+    async def _news(self, call: Call) -> News:
         news: News | None = None
         if self._authority.term is not None and isinstance(call, Draw):  # the meta shard's tenure begins with one
             with suppress(MovedError):
@@ -117,7 +122,7 @@ class Oracle:
             self._learn(news.roster)
         if news.horizon is not None:
             self.horizon = news.horizon
-        return news.numbers
+        return news
 
     def try_next(self) -> Timestamp | None:
         """A timestamp above all given before; None if `next` must be awaited."""
@@ -138,14 +143,28 @@ class Oracle:
         self._waiting.append(waiter)
         return await waiter
 
-    def _draw(self, count: int, after: int = 0) -> Draw:
-        return Draw(self.roster.version, count, Timestamp(after), self.timeline.newest)
+    async def next_snapshot(self) -> Timestamp:
+        """As `next`. The same message fetches the read indexes of shards that the controller's process leads."""
+        self._reading = True
+        return await self.next()
+
+    def _draw(self, count: int, after: int = 0, shards: Sequence[Shard] = ()) -> Draw:
+        tenures = [(shard.id, shard.tenure) for shard in shards]
+        return Draw(self.roster.version, count, Timestamp(after), self.timeline.newest, self._access.host.node, tenures)
+
+    async def _timestamps(self, count: int) -> Sequence[int]:
+        shards = self._access.read_lately() if self._reading else []
+        self._reading = False
+        news = await self._news(self._draw(count, 0, shards))
+        for shard, index in zip(shards, news.indexes, strict=False):
+            shard.expect(news.numbers[-1], index)
+        return news.numbers
 
     async def _fetch(self, since: Timestamp) -> None:
         while self._waiting:
             waiters, self._waiting = self._waiting, []
             try:
-                numbers = await self.ask(self._draw(len(waiters)))
+                numbers = await self._timestamps(len(waiters))
             except DatabaseError as error:
                 _fail(waiters, error)
             except asyncio.CancelledError:

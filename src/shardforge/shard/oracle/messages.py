@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardforge.ids import INFINITY, NodeId, Timestamp
+from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp
 from shardforge.shard.leader.messages import Answer, Call
 from shardforge.shard.ledger import Roster
 from shardforge.shard.oracle.horizon import Horizon
@@ -20,6 +20,9 @@ class Draw(Call, frozen=True, tag=30):
     after: Timestamp = Timestamp(0)
     segment: Timestamp = INFINITY
     """The newest segment of the caller's timeline."""
+    reader: NodeId = NodeId(0)
+    shards: Sequence[tuple[ShardId, int]] = ()
+    """Shards whose replicas on the node `reader` will be read, each with its tenure at the controller's process."""
 
 
 class Reserve(Call, frozen=True, tag=31):
@@ -60,3 +63,5 @@ class News(Answer, frozen=True, tag=130):
     horizon: Horizon | None = None
     segments: Sequence[Segment] | None = ()
     """What the caller's timeline lacks up to `last`; None if the answer does not tell."""
+    indexes: Sequence[int] = ()
+    """The read index of the last timestamp in each of a `Draw`'s shards; see `Found`. It may be left empty."""
