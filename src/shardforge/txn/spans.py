@@ -22,11 +22,11 @@ from shardforge.shard.command import KeyValue
 from shardforge.shard.leader.messages import MovedError, Scanned, ScanPastDamage, ScanSpans
 from shardforge.shard.leader.reads import INTENTS_MAX
 from shardforge.shard.reader import ShardReader, overlaid
-from shardforge.shard.router import Router
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Walk
 from shardforge.storage.version_scan import VersionScan
+from shardforge.txn.later_spans import LaterSpans
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.scan import CHUNK_MAX, Chunk, Scan, Span
 
@@ -78,7 +78,7 @@ class SpanScan(Scan):
         self._quiet = False
         """Whether no commit was under way in the shard when the walk was taken, so that it serves all spans."""
         self._page = 0
-        self._later: _LaterSpans | None = None
+        self._later: LaterSpans | None = None
 
     async def next(self, goal: int) -> Chunk | None:
         versions = self._begun
@@ -254,15 +254,21 @@ class SpanScan(Scan):
                 passes_gap(past.gap._replace(before=past.gap.before or self._latest))
             self._take(found, past.rows, past.reached)
             return
+        if self._later is not None and await self._later.arrive(shard):
+            return
         numbers: list[int] = []
         asked, remote = [(self._low, self._high)], shard.leader is None
         # A message costs as much as many rows, so pages grow faster than goals do.
         size = min(max(goal, self._page), CHUNK_MAX)
+        data = self._remote_filter.data if remote and self._remote_filter is not None else b""
         if remote and self._transaction.streamed is None and self._number + 1 < len(self.spans):
-            later = self._later = self._later or _LaterSpans(self.spans, self._coordinator.router)
+            later = self._later = self._later or LaterSpans(self.spans, self._coordinator.router, self._timestamp)
             numbers = later.of(shard, self._number)
             asked += [self.spans[number] for number in numbers]
-        data = self._remote_filter.data if remote and self._remote_filter is not None else b""
+            if goal > 1 or self._page:  # one row is likely to be found in the first shard
+                later.ask_others(
+                    shard, self._number, ScanSpans((), self._timestamp, self.reverse, self.most, size, data)
+                )
         page: Scanned = await shard.ask(ScanSpans(asked, self._timestamp, self.reverse, self.most, size, data))
         self._page = 4 * size
         shard.offer(self._timestamp, page.index)
@@ -270,37 +276,13 @@ class SpanScan(Scan):
             self._later.fetched.update(zip(numbers, page.parts[1:], strict=False))
         self._take(found, *page.parts[0])
 
-    def _take_fetched(self, later: _LaterSpans, found: Chunk) -> bool:
+    def _take_fetched(self, later: LaterSpans, found: Chunk) -> bool:
         """Take the rows of the current span, if they have come with those of an earlier one."""
         part = later.fetched.pop(self._number, None)
         if part is None or self._shard is None or (self._low, self._high) != self.spans[self._number]:
             return False
         self._take(found, part[0], part[1])
         return True
-
-
-class _LaterSpans:
-    """The next spans of a scan by shard, and the rows that were fetched of them before their turn."""
-
-    def __init__(self, spans: list[Span], router: Router[Shard]) -> None:
-        self.fetched: dict[int, tuple[Chunk, bytes]] = {}
-        self._spans = spans
-        self._router = router
-        self._numbers: dict[Shard, list[int]] = {}
-        self._sorted = 0
-
-    def of(self, shard: Shard, current: int) -> list[int]:
-        """The places of later spans that lie within a shard, and are not fetched."""
-        if current >= self._sorted:
-            self._sorted = min(current + CHUNK_MAX, len(self._spans))
-            for number in range(current + 1, self._sorted):
-                start, end = self._spans[number]
-                holder, _, high = self._router.part(start, end)
-                if start < end == high:
-                    self._numbers.setdefault(holder, []).append(number)
-        left = [number for number in self._numbers.get(shard, ()) if number > current and number not in self.fetched]
-        self._numbers[shard] = left
-        return left
 
 
 def _place(writes: Sequence[KeyValue], key: bytes) -> int:

@@ -1,0 +1,78 @@
+"""Rows of a scan's later spans, fetched before their turn so that several shards cost one round trip.
+
+Nobody waits for a shard before the scan has reached it. A call that fails is forgotten, and the scan asks again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.ids import Timestamp
+from shardforge.shard.access import Shard
+from shardforge.shard.leader.messages import Scanned, ScanSpans
+from shardforge.shard.router import Router
+from shardforge.shard.waiting import settle
+from shardforge.txn.scan import CHUNK_MAX, Chunk, Span
+
+SHARDS_MAX: Final = 16
+"""So many shards are asked ahead, each for one page."""
+
+
+class LaterSpans:
+    """The next spans of a scan by shard, and the rows that were fetched of them before their turn."""
+
+    def __init__(self, spans: list[Span], router: Router[Shard], timestamp: Timestamp) -> None:
+        self.fetched: dict[int, tuple[Chunk, bytes]] = {}
+        self._spans = spans
+        self._router = router
+        self._numbers: dict[Shard, list[int]] = {}
+        self._sorted = 0
+        self._timestamp = timestamp
+        self._sent: dict[Shard, asyncio.Future[None]] = {}
+        """The shards that were asked ahead and have not been reached. Each future tells that the call has ended."""
+
+    def of(self, shard: Shard, current: int) -> list[int]:
+        """The places of later spans that lie within a shard, and are not fetched."""
+        if current >= self._sorted:
+            self._sorted = min(current + CHUNK_MAX, len(self._spans))
+            for number in range(current + 1, self._sorted):
+                start, end = self._spans[number]
+                holder, _, high = self._router.part(start, end)
+                if start < end == high:
+                    self._numbers.setdefault(holder, []).append(number)
+        left = [number for number in self._numbers.get(shard, ()) if number > current and number not in self.fetched]
+        self._numbers[shard] = left
+        return left
+
+    def ask_others(self, shard: Shard, current: int, call: ScanSpans) -> None:
+        """Send such a call to the other remote shards that have later spans. `of` has sorted those."""
+        for other in list(self._numbers):
+            if other is shard or other in self._sent or len(self._sent) >= SHARDS_MAX:
+                continue
+            if other.retired or not other.tenure or other.leader is not None or other.reader(self._timestamp):
+                continue
+            numbers = self.of(other, current)
+            if numbers:
+                ended = self._sent[other] = asyncio.get_running_loop().create_future()
+                sent = other.send_once(replace(call, spans=[self._spans[number] for number in numbers]))
+                sent.add_done_callback(partial(self._answered, other, numbers, ended))
+
+    def _answered(
+        self, shard: Shard, numbers: list[int], ended: asyncio.Future[None], sent: asyncio.Future[bytes]
+    ) -> None:
+        page: Scanned | None = shard.answer_in(sent)
+        if page is not None:
+            shard.offer(self._timestamp, page.index)
+            self.fetched.update(zip(numbers, page.parts, strict=False))
+        settle(ended, None)
+
+    async def arrive(self, shard: Shard) -> bool:
+        """Wait for the call that was sent ahead to a shard. False: there is none."""
+        ended = self._sent.pop(shard, None)
+        if ended is not None:
+            await ended
+        return ended is not None
