@@ -109,6 +109,11 @@ class Coordinator:
         self._counter = (self._counter + 1) & ((1 << COUNTER_BITS) - 1)
         return Transaction(self, TxnId(self._start_bits | self._counter), isolation, read_only=read_only)
 
+    @property
+    def is_alone(self) -> bool:
+        """Whether no other process serves."""
+        return len(self.oracle.members) <= 1
+
     def begin_past(self, timestamp: Timestamp) -> Transaction:
         """A read-only transaction that sees what was committed at or before `timestamp`.
 

@@ -39,7 +39,7 @@ class Newest(Transaction):
     @property
     def may_lack(self) -> bool:
         """Whether `lacks` is worth asking."""
-        return self.fetched is None and len(self._coordinator.oracle.members) > 1
+        return self.fetched is None and not self._coordinator.is_alone
 
     def lacks(self, key: bytes | None) -> bool:
         """Whether a statement's only key has to be asked of another process. It is `missing` then."""

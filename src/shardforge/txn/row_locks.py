@@ -1,6 +1,6 @@
 """A transaction's locks at the leaders of its shards: taking them, giving them back, and knowing where they are.
 
-Many rows of a remote shard are locked by one message, *ahead* of their turn. They are given back before the transaction
+Many rows of remote shards are locked in one round trip, *ahead* of their turn. They go back before the transaction
 waits for another row, or two statements that lock the same rows in the same order could deadlock.
 Invariant: a lock is noted only while its handle is not retired, so a roll call hears of all that count (rule R6).
 """
@@ -8,9 +8,9 @@ Invariant: a lock is noted only while its handle is not retired, so a roll call 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
@@ -19,7 +19,18 @@ from shardforge.shard.access import Shard, ask_all
 from shardforge.shard.descriptor import Span
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder
 from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import Check, LockFree, LockRow, MovedError, Patience, Unlock
+from shardforge.shard.leader.messages import (
+    Call,
+    Check,
+    Drawn,
+    Granted,
+    LockFree,
+    LockNext,
+    LockRow,
+    MovedError,
+    Patience,
+    Unlock,
+)
 from shardforge.shard.router import Router
 from shardforge.shard.waiting import ended
 from shardforge.storage.damage import DamageError
@@ -32,8 +43,29 @@ if TYPE_CHECKING:
 
 FREED_SECONDS: Final = 0.2
 """How long a client waits for a leader to free a few locks. The call goes on afterwards."""
+KEYS_A_CALL: Final = 256
+"""The newest versions of so many keys are read together, in a millisecond or two."""
 
 Returned: TypeAlias = list[tuple[bytes, LockStrength | None]]
+
+
+class Serial(NamedTuple):
+    """A primary key that a sequence gives: the shard where its new rows go, and its description for `LockNext`."""
+
+    shard: Shard
+    data: bytes
+
+
+class _Ahead:
+    """A leader's answer for a row that was asked for before its turn."""
+
+    def __init__(self, shard: Shard, strength: LockStrength, row: tuple[bool, Entry] | None) -> None:
+        self.shard = shard
+        self.strength = strength
+        self.newest: Entry | None = row[1] if row is not None and row[0] else None
+        """The version of a row that is locked."""
+        self.refused = row is not None and not row[0]
+        """Whether another transaction holds it."""
 
 
 class RowLocks:
@@ -48,8 +80,11 @@ class RowLocks:
         self._coordinator = coordinator
         self._txn = txn
         self._step = 0
-        self._ahead: dict[bytes, tuple[Shard, Entry | None]] | None = None
-        """Rows that are locked and not noted yet, with their versions; None for one that another holds."""
+        self._ahead: dict[bytes, _Ahead] | None = None
+        self.ahead_max = LOCKS_A_TURN
+        """It asks for fewer rows ahead once it has had to give some back."""
+        self.referenced: set[bytes] | None = None
+        """Some of the keys in `held` that have a committed row, which nobody else can delete."""
         self._returned: dict[Shard, Returned] | None = None
         """What is to be given back."""
         self.returning: asyncio.Task[None] | None = None
@@ -107,10 +142,15 @@ class RowLocks:
         self, transaction: Transaction, key: bytes, strength: LockStrength, wait: Patience
     ) -> tuple[bool, Entry]:
         """Ask for one row: whether it is locked, and its version. The caller notes it before anybody else runs."""
-        if wait is not Patience.NEVER:
-            self.drop_ahead()
-        elif self._ahead is not None and key in self._ahead and self._ahead.pop(key)[1] is None:
-            return False, ABSENT
+        if self._ahead is not None:
+            ahead = self._ahead.pop(key, None)
+            if ahead is not None and ahead.newest is not None:  # it is locked with another strength
+                self.restore(key)
+            if wait is not Patience.NEVER:
+                self.ahead_max = KEYS_A_CALL
+                self.drop_ahead()
+            elif ahead is not None and ahead.refused and ahead.strength <= strength:
+                return False, ABSENT
         while True:
             shard = self._coordinator.router.shard_of(key)
             if self._returned:
@@ -141,54 +181,95 @@ class RowLocks:
         for key in keys:
             self.restore(key)
 
-    async def take_ahead(self, transaction: Transaction, keys: Sequence[bytes], strength: LockStrength) -> None:
-        """Lock those of the rows that remote leaders give at once, with one message for each shard."""
-        self.drop_ahead()
-        wanted: dict[Shard, list[bytes]] = {}
-        for key in keys:
-            wanted.setdefault(self._coordinator.router.shard_of(key), []).append(key)
-        for shard in [shard for shard in wanted if shard.leader is not None]:
-            del wanted[shard]
-        for shard in wanted:
+    # ---- ahead of their turn ---------------------------------------------------------------------
+
+    async def take_ahead(
+        self, transaction: Transaction, rows: Mapping[bytes, LockStrength], serial: Serial | None = None
+    ) -> int | None:
+        """Lock those of the rows that remote leaders give at once, in one round trip. `drop_ahead` has to follow.
+
+        With `serial` it also locks the key of a sequence's next value, and returns that value if it got one.
+        """
+        parts = self._parts(rows)
+        for shard in [part[0] for part in parts] + ([] if serial is None else [serial.shard]):
             self.enter(transaction, shard)
             if self._returned:
                 await self._return_to(shard)
-        step = self.next_step()
+        step = self.next_step()  # one for all, since they may overtake each other
+        calls: list[tuple[Shard, Call]] = [
+            (shard, LockFree(self._txn, step, keys, strength)) for shard, strength, keys in parts
+        ]
+        if serial is not None:
+            calls.append((serial.shard, LockNext(self._txn, step, serial.data)))
         try:
-            answers = await ask_all(
-                [(shard, LockFree(self._txn, step, some, strength)) for shard, some in wanted.items()]
-            )
+            answers = await ask_all(calls)
         except BaseException:
-            for shard, some in wanted.items():
-                self._give_up(shard, some)
+            self.abandoned = True
+            for shard, _, keys in parts:
+                self._give_up(shard, keys)
             raise
-        self._ahead = ahead = {}
-        for (shard, some), granted in zip(wanted.items(), answers, strict=True):
-            if granted is not None and not shard.retired:
-                self.enter(transaction, shard, granted.roll)
-                for key, row in zip(some, granted.rows, strict=True):
-                    if row is not None:
-                        ahead[key] = shard, row[1] if row[0] else None
+        for (shard, strength, keys), granted in zip(parts, answers, strict=False):
+            self._note_ahead(transaction, shard, strength, keys, granted)
+        if serial is None or answers[-1] is None:
+            return None
+        drawn: Drawn = answers[-1]
+        self._note_ahead(transaction, serial.shard, LockStrength.UPDATE, drawn.keys, drawn.granted)
+        return drawn.value
+
+    def _parts(self, rows: Mapping[bytes, LockStrength]) -> list[tuple[Shard, LockStrength, list[bytes]]]:
+        """The remote rows that were not asked for yet, divided into calls."""
+        wanted: dict[tuple[Shard, LockStrength], list[bytes]] = {}
+        for key, strength in rows.items():
+            shard = self._coordinator.router.shard_of(key)
+            if shard.leader is None and not self.is_ahead(key):
+                wanted.setdefault((shard, strength), []).append(key)
+        return [
+            (shard, strength, keys[first : first + KEYS_A_CALL])
+            for (shard, strength), keys in wanted.items()
+            for first in range(0, len(keys), KEYS_A_CALL)
+        ]
+
+    def _note_ahead(
+        self,
+        transaction: Transaction,
+        shard: Shard,
+        strength: LockStrength,
+        keys: Sequence[bytes],
+        granted: Granted | None,
+    ) -> None:
+        if granted is None or shard.retired or not keys:
+            return
+        self.enter(transaction, shard, granted.roll)
+        if self._ahead is None:
+            self._ahead = {}
+        for key, row in zip(keys, granted.rows, strict=True):
+            known = self._ahead.get(key)  # a row may refer to the very key that the sequence gives it
+            if known is None or known.newest is None or (row is not None and row[0]):
+                self._ahead[key] = _Ahead(shard, strength, row)
 
     @property
     def has_ahead(self) -> bool:
         """Whether the answers of `take_ahead` still count."""
         return self._ahead is not None
 
-    def from_ahead(self, key: bytes) -> Entry | None:
-        """The version of a row that is locked ahead, which the caller notes now."""
-        ahead = self._ahead
-        if ahead is None or key not in ahead or ahead[key][1] is None:
+    def is_ahead(self, key: bytes) -> bool:
+        """Whether a row was asked for, and its turn has not come."""
+        return self._ahead is not None and key in self._ahead
+
+    def from_ahead(self, key: bytes, strength: LockStrength) -> Entry | None:
+        """The version of a row that is locked ahead with this strength. The caller notes it now."""
+        rows = self._ahead
+        if rows is None or key not in rows or rows[key].newest is None or rows[key].strength is not strength:
             return None
-        shard, newest = ahead.pop(key)
-        return None if shard.retired else newest
+        ahead = rows.pop(key)
+        return None if ahead.shard.retired else ahead.newest
 
     def drop_ahead(self) -> None:
         """Give back what is locked ahead."""
-        ahead, self._ahead = self._ahead, None
-        if ahead:
-            for key, (shard, newest) in ahead.items():
-                if newest is not None and not shard.retired:
+        rows, self._ahead = self._ahead, None
+        if rows:
+            for key, ahead in rows.items():
+                if ahead.newest is not None and not ahead.shard.retired:
                     self.restore(key)
 
     # ---- giving back -----------------------------------------------------------------------------
@@ -197,6 +278,10 @@ class RowLocks:
         """Have the leader hold a row no stronger than `held` says. A remote one hears of that in a moment."""
         held, shard = self.held.get(key), self._coordinator.router.shard_of(key)
         self.last = None
+        if self._ahead:
+            self._ahead.pop(key, None)
+        if self.referenced:
+            self.referenced.discard(key)
         kept, leader = None if held is None else held.strength, shard.leader
         if leader is not None and leader.open and not self._returned:
             holder = leader.holders.get(self._txn)

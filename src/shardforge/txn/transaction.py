@@ -31,7 +31,7 @@ from shardforge.txn.chunks import chunks_of, count_spans
 from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, not_granted, set_back
 from shardforge.txn.point_reads import get_many, values_at, version_now
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.row_locks import RowLocks, fetch_here
+from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, fetch_here
 from shardforge.txn.rows import HeldLock, Isolation, Locked, ReadSet, WaitPolicy
 from shardforge.txn.scan import CHUNK_MAX, CHUNK_MIN, UNLIMITED, Chunk, Head, Scan, Span, heads
 from shardforge.txn.spans import SpanScan
@@ -43,8 +43,6 @@ if TYPE_CHECKING:
 
 ROW_BYTES_MAX = 256 * 1024 * 1024
 """The log holds a command in one record of at most 1 GiB."""
-_FETCHED = 256
-"""Keys whose newest versions are read together, in a millisecond or two."""
 _MANY = 64
 """Keys locked at once from which on their newest versions are read together."""
 _OF_ROWS: Final = ("21", "22", "23", "44", "P0")
@@ -298,23 +296,29 @@ class Transaction:
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
         result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else Pile()
-        for start in range(0, len(keys), _FETCHED):
-            if start and not start % LOCKS_A_TURN:
-                await yield_now()
-            await self._lock_portion(keys[start : start + _FETCHED], strength, policy, result)
+        of_statement = self.row_locks.has_ahead  # see `statement_locks`
+        try:
+            for start in range(0, len(keys), KEYS_A_CALL):
+                if start and not start % LOCKS_A_TURN:
+                    await yield_now()
+                await self._lock_portion(keys, start, strength, policy, result)
+        finally:
+            if not of_statement:
+                self.row_locks.drop_ahead()
+        await self.settle_locks()
+        return result
+
+    async def settle_locks(self) -> None:
+        """Wait until the locks that were given back are free, and the catalog is as new as the rows (rule R9)."""
         if self.row_locks.returning is not None:
             await self.row_locks.settled()
         if self.definitions is not None and self.definitions.is_marked():
             await self.definitions.catch_up()
-        return result
 
     async def _lock_portion(
-        self,
-        keys: Sequence[bytes],
-        strength: LockStrength,
-        policy: WaitPolicy,
-        result: list[Locked],
+        self, wanted: Sequence[bytes], start: int, strength: LockStrength, policy: WaitPolicy, result: list[Locked]
     ) -> None:
+        keys = wanted[start : start + KEYS_A_CALL]
         router, locks, proposes = self._coordinator.router, self.row_locks, policy is WaitPolicy.PROPOSE
         if len(keys) >= _MANY:
             fetch_here(router, keys)
@@ -322,28 +326,19 @@ class Transaction:
         if self.streamed is not None:
             intents = [key for key in keys if self._is_intent(key) and self._holds(key, strength)]
             own = dict(zip(intents, await self.streamed.values(self, intents), strict=True))
-        asked = 0
-        try:
-            for place, key in enumerate(each(keys)):
-                if key in own and key not in self.writes.values:
-                    result.append(Locked(key, granted=True, value=own[key], changed=False))
-                    continue
-                if asked <= place < len(keys) - 1 and router.shard_of(key).leader is None:
-                    wanted = [
-                        one for one in keys[place:] if not self._has_own(one, strength) and not self._is_intent(one)
-                    ]
-                    await locks.take_ahead(self, wanted, LockStrength.UPDATE if proposes else strength)
-                    asked = len(keys)
-                if proposes:
-                    result.append(await lock_proposed(self, key, strength))
-                else:
-                    result.append(
-                        self.lock_at_once(key, strength, policy) or await self.lock_in_turn(key, strength, policy)
-                    )
-                if not locks.has_ahead:  # it has waited, and given the rest back
-                    asked = 0
-        finally:
-            locks.drop_ahead()
+        for place, key in enumerate(each(keys), start):
+            if key in own and key not in self.writes.values:
+                result.append(Locked(key, granted=True, value=own[key], changed=False))
+                continue
+            if (place < len(wanted) - 1 or locks.has_ahead) and self.must_ask(key, strength):
+                later = [one for one in each(wanted[place : place + locks.ahead_max]) if self.must_ask(one, strength)]
+                await locks.take_ahead(self, dict.fromkeys(later, LockStrength.UPDATE if proposes else strength))
+            if proposes:
+                result.append(await lock_proposed(self, key, strength))
+            else:
+                result.append(
+                    self.lock_at_once(key, strength, policy) or await self.lock_in_turn(key, strength, policy)
+                )
 
     async def lock_new(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Lock for writing what hardly any row has: keys of rows to come. What is stored under those that a row has.
@@ -372,6 +367,12 @@ class Transaction:
     def _has_own(self, key: bytes, strength: LockStrength) -> bool:
         return key in self.writes.values and self._holds(key, strength)
 
+    def must_ask(self, key: bytes, strength: LockStrength) -> bool:
+        """Whether a row is worth locking ahead: only a leader in another process knows it, and has not been asked."""
+        if self._coordinator.router.shard_of(key).leader is not None or self.row_locks.is_ahead(key):
+            return False
+        return not self._has_own(key, strength) and not self._is_intent(key)
+
     def lock_at_once(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
         """Lock one row without a call: its leader is here, it is locked ahead, or it is the transaction's own."""
         if self._has_own(key, strength):
@@ -383,7 +384,7 @@ class Transaction:
         leader, last = shard.leader, locks.last
         if last is not None and last[0] == key and self._holds(key, strength) and not locks.has_ahead:
             return self._locked(key, last[1], strength, policy)
-        newest = locks.from_ahead(key) if leader is None else leader.newest_now(key)
+        newest = locks.from_ahead(key, strength) if leader is None else leader.newest_now(key)
         if newest is None:
             return None
         if existing and newest[1] is None and key not in self.locks and key not in self.writes.values:
@@ -416,7 +417,7 @@ class Transaction:
             patience = Patience.ALWAYS
         elif patience is not Patience.NEVER and (before is not None or key in self.writes.values):
             patience = Patience.ALWAYS
-        ahead = self.row_locks.from_ahead(key)
+        ahead = self.row_locks.from_ahead(key, strength)
         granted, newest = (
             (True, ahead) if ahead is not None else await self.row_locks.take(self, key, strength, patience)
         )

@@ -25,7 +25,7 @@ from shardforge.shard.leader.garbage import Superseded
 from shardforge.shard.leader.load import Load
 from shardforge.shard.leader.locks import LockStrength, LockTable
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import Answer, Call, Describe, Location, MovedError
+from shardforge.shard.leader.messages import Answer, Call, Describe, Drawn, Location, MovedError
 from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.lease import Lease
 from shardforge.shard.proposals import Done
@@ -68,6 +68,8 @@ class Holder:
         """The last of its numbered calls."""
         self.locks: KeyTable[int] = KeyTable()
         """The rows that it holds or waits for, each with the version that a write would replace."""
+        self.drawn: tuple[int, Drawn] | None = None
+        """The step and the answer of its last `LockNext`, which may come again."""
         self.writes: Sequence[KeyValue] = ()
         self.streamed: KeyTable[bool] | None = None
         """The keys of its early intents, and whether each leaves a row."""

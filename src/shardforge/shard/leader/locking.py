@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeAlias
 
 from shardforge.ids import INFINITY, TxnId
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import DONE, Answer, Granted, LockFree, LockRow, Patience, Unlock
+from shardforge.shard.leader.messages import DONE, Answer, Drawn, Granted, LockFree, LockNext, LockRow, Patience, Unlock
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
 from shardforge.shard.reader import LargeRowError
 from shardforge.storage.newest_cache import ABSENT, Entry
+
+NextKey: TypeAlias = Callable[[bytes], tuple[int, bytes] | None]
+"""Draws a value of a serial primary key without waiting, and returns it with its row's key."""
 
 
 def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
@@ -27,15 +30,29 @@ def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
 
 def lock_free(leader: Leader, call: LockFree) -> Answer:
     """See `LockFree`."""
+    return _take_free(leader, _at_step(leader, call.txn, call.step), call.keys, call.strength)
+
+
+def lock_next(leader: Leader, call: LockNext) -> Answer:
+    """See `LockNext`."""
     holder = _at_step(leader, call.txn, call.step)
-    leader.fetch(call.keys)
+    if holder.drawn is None or holder.drawn[0] != call.step:
+        drawn, span = leader.leaders.next_key(call.serial), leader.descriptor.span
+        keys = [drawn[1]] if drawn is not None and span.start <= drawn[1] < span.end else []
+        granted = _take_free(leader, holder, keys, LockStrength.UPDATE)
+        holder.drawn = call.step, Drawn(None if drawn is None else drawn[0], keys, granted)
+    return holder.drawn[1]
+
+
+def _take_free(leader: Leader, holder: Holder, keys: Sequence[bytes], strength: LockStrength) -> Granted:
+    leader.fetch(keys)
     rows: list[tuple[bool, Entry] | None] = []
     size = 0
-    for key in call.keys:
+    for key in keys:
         newest = leader.newest_now(key) if size < ANSWER_BYTES else None
         if newest is None:
             rows.append(None)
-        elif leader.take(holder, key, call.strength, newest[0]):
+        elif leader.take(holder, key, strength, newest[0]):
             rows.append((True, newest))
             size += len(newest[1] or b"")
         else:

@@ -278,6 +278,22 @@ class Granted(Answer, frozen=True, tag=110):
     rows: Sequence[tuple[bool, Entry] | None]
 
 
+class LockNext(TxnCall, frozen=True, tag=24):
+    """Draws a sequence's next value, and locks the key of the new row that gets it. It is new in version 0.4."""
+
+    step: int
+    serial: bytes
+    """What `NextKey` takes."""
+
+
+class Drawn(Answer, frozen=True, tag=114):
+    value: int | None
+    """None: the leader's process has no value at hand."""
+    keys: Sequence[bytes]
+    """The value's key, if that lies in the shard."""
+    granted: Granted
+
+
 class Unlock(TxnCall, frozen=True, tag=10):
     """Weakens locks, or gives them back (None), and ends the transaction's wait."""
 

@@ -54,6 +54,8 @@ class Leaders:
         self.clock = clock
         self.blocking = blocking
         self.remote_filters = remote_filters
+        self.next_key: locking.NextKey = lambda _: None
+        """Set by the sequences of each membership."""
         self.led: dict[ShardId, Leader] = {}
         self.listeners: list[CommitListener] = []
         self.waits = LockWaits()
@@ -83,6 +85,7 @@ class Leaders:
             messages.Describe: reads.describe,
             messages.LockRow: locking.lock_row,
             messages.LockFree: locking.lock_free,
+            messages.LockNext: locking.lock_next,
             messages.Unlock: locking.unlock,
             messages.CommitAll: commits.commit_all,
             messages.Mark: commits.mark,

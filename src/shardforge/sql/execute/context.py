@@ -17,12 +17,13 @@ from shardforge.scheduler.yielding import each, free_later, yield_point
 from shardforge.sql.bind.tree import ColumnId, Query, Scan
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.execute.constraints.deferral import Deferral, Pending
+from shardforge.sql.execute.constraints.deferral import Deferral, Pending, referenced_by
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.functions.context import EvalContext
 from shardforge.storage.spill import SpillFile, SpillSpace
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 from shardforge.txn.newest import Newest
+from shardforge.txn.statement_locks import lock_referenced
 
 Row = tuple[Any, ...]
 T = TypeVar("T")
@@ -305,6 +306,8 @@ class Run:
         self.following = True
         if queued and transaction.isolation is Isolation.READ_COMMITTED:
             transaction.begin_statement()  # a view that is newer than the locks which led to this work
+        if queued and self.redefined is None and not self.exec.coordinator.is_alone:
+            await lock_referenced(transaction, referenced_by(queued))
         for pending in each(queued):
             transaction.writes.hidden = None
             await pending.work(self)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import enum
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from copy import copy
 from dataclasses import dataclass
 from itertools import count, takewhile
@@ -19,13 +19,17 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from shardforge.errors import ConsensusError, DatabaseError
-from shardforge.shard.calls import Method
+from shardforge.keys import KeyColumn, key_encoder
+from shardforge.shard.access import Shard
+from shardforge.shard.calls import Method, pack, unpack
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers
 from shardforge.sql.catalog.sharing.reserves import MOST_AHEAD, Reserve, update_position
 from shardforge.sql.catalog.tablelocks import TableLocks
 from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.row_locks import Serial
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.store import Store
@@ -50,6 +54,13 @@ class _Request(msgspec.Struct, frozen=True, array_like=True):
     value: int
     count: int
     """A number of values. For a position it is 1 if the value was handed out, and so in the answer."""
+
+
+class SerialKey(msgspec.Struct, frozen=True, array_like=True):
+    """How a sequence's value becomes the key of a row."""
+
+    prefix: bytes
+    column: KeyColumn
 
 
 SEQUENCE: Final = Method("catalog.sequence", _Request, tuple[int, int], seconds=CALL_SECONDS)
@@ -96,6 +107,7 @@ class SequenceStore:
         """Take part in a membership. Without one, only stored positions can be read."""
         self._store, self._peers = store, peers
         peers.membership.answer(SEQUENCE, self._on_request)
+        store.services.leaders.next_key = self._next_key
 
     def memories(self) -> Iterable[dict[int, Any]]:
         """The reserves by storage number. Removing an entry only leaves a gap in its values."""
@@ -129,12 +141,41 @@ class SequenceStore:
             wanted = spares.rows or (1 if used < _ONE_BY_ONE else min(used, MOST_AHEAD))
             first, drawn = await self._ask(sequence, _Action.DRAW, 0, wanted)
             spare = _Spare(sequence, statement_us, clock.monotonic_ns(), first, drawn, used)
-            spares.by_storage[sequence.storage_id] = spare
-            self._spares[spares] = None
+            self._keep(spares, spare)
         spare.next += sequence.increment
         spare.count -= 1
         spare.used += 1
         return spare.next - sequence.increment
+
+    def draws_at(self, shard: Shard, spares: Spares, statement_us: int, sequence: Sequence) -> bool:
+        """Whether a session's next value takes a message to the process that leads a shard."""
+        if self._store is None or sequence.temporary_session:
+            return False
+        spare = spares.by_storage.get(sequence.storage_id)
+        if spare is not None and (spare.count or spare.statement_us == statement_us):
+            return False  # a loop draws many values at once
+        services = self._store.services
+        remote = shard.leader is None and shard.node == services.controller
+        return remote and services.host.gate.allows(ClusterVersion.V0_4)
+
+    async def draw_with_locks(
+        self,
+        spares: Spares,
+        statement_us: int,
+        shard: Shard,
+        key: SerialKey,
+        lock: Callable[[Serial], Awaitable[int | None]],
+        sequence: Sequence,
+    ) -> None:
+        """Let the message of `lock` fetch the value that `next` will give. Requires: `draws_at`."""
+        assert self._peers is not None, "sessions that read the past draw nothing"
+        value = await lock(Serial(shard, pack((sequence, key))))
+        if value is not None:
+            self._keep(spares, _Spare(sequence, statement_us, self._peers.clock.monotonic_ns(), value, 1))
+
+    def _keep(self, spares: Spares, spare: _Spare) -> None:
+        spares.by_storage[spare.sequence.storage_id] = spare
+        self._spares[spares] = None
 
     def give_up(self, spares: Spares) -> list[asyncio.Future[Any]]:
         """Give a session's spares back, and return the futures of the controller's answers."""
@@ -243,6 +284,12 @@ class SequenceStore:
         if found is None:
             found = reserves[sequence.storage_id] = Reserve(self._coordinator)
         return found
+
+    def _next_key(self, serial: bytes) -> tuple[int, bytes] | None:
+        """See `NextKey`."""
+        sequence, key = unpack(serial, tuple[Sequence, SerialKey])
+        value = self.take(sequence) if self._coordinator.serves() else None
+        return None if value is None else (value, key_encoder([key.column], key.prefix)((value,)))
 
     async def _on_request(self, sender: int, request: _Request) -> tuple[int, int]:
         reserve = self._reserve_of(request.sequence)

@@ -8,7 +8,7 @@ Source: PostgreSQL 15, AfterTriggerSetState and AfterTriggerEndSubXact in src/ba
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from shardforge.scheduler.yielding import each
@@ -38,6 +38,16 @@ class Pending(NamedTuple):
     constraint: Deferrable | None
     """The constraint that may defer it to the end of the transaction."""
     work: DeferredCheck
+    referenced: Callable[[], Iterable[bytes]] | None = None
+    """Gives the keys of the rows that the work locks, if it is the check of a foreign key to a primary key."""
+
+
+def referenced_by(queued: Collection[Pending]) -> Iterator[bytes]:
+    """The rows that the work locks before it does anything else."""
+    for pending in each(queued):
+        if pending.referenced is None:
+            return
+        yield from pending.referenced()
 
 
 class DeferralMark(NamedTuple):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,6 +12,7 @@ from shardforge.sql.execute.constraints.deferral import Deferrable, Pending
 from shardforge.sql.execute.context import Run
 
 Check = Callable[[Mapping[Any, Any], Run], Awaitable[None]]
+Referenced = Callable[[Mapping[Any, Any]], Iterable[bytes]]
 
 
 @dataclass(slots=True, eq=False)
@@ -30,9 +31,15 @@ class DueChecks:
     """Queues the checks of one constraint of a table."""
 
     def __init__(
-        self, table: int, constraint: Deferrable, check: Check, merge: Callable[[Any, Any], Any] = lambda _, new: new
+        self,
+        table: int,
+        constraint: Deferrable,
+        check: Check,
+        merge: Callable[[Any, Any], Any] = lambda _, new: new,
+        referenced: Referenced | None = None,
     ) -> None:
-        """`merge` makes one value of two that an item has."""
+        """`merge` makes one value of two that an item has. `referenced` gives the keys of items; see `Pending`."""
+        self._referenced = referenced
         self._merge = merge
         self._table = table
         self._constraint = constraint
@@ -50,4 +57,6 @@ class DueChecks:
             waiting.items = roomy(known)
             return
         made = run.memo[self] = _Gathered(self._check, items, run.after)
-        run.after.append(Pending(self._table, self._constraint, made))
+        keys_of = self._referenced
+        referenced = None if keys_of is None else lambda: keys_of(made.items)
+        run.after.append(Pending(self._table, self._constraint, made, referenced))

@@ -7,7 +7,7 @@ Source: PostgreSQL 15, src/backend/utils/adt/ri_triggers.c.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, MutableMapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
@@ -18,12 +18,13 @@ from shardforge.sql.execute.constraints.basic import shown_key
 from shardforge.sql.execute.constraints.due_checks import DueChecks
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
-from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.table_changes import Referenced, TableChange
 from shardforge.txn.bulk.loaded import UNREAD
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
+from shardforge.txn.statement_locks import is_kept
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.constraints.key_actions import Incoming
@@ -73,6 +74,15 @@ class ForeignKeys:
         for reference in self._references:
             reference.expect(changes, run, alone=alone)
 
+    def referenced(self, rows: Sequence[Row], run: Run) -> Iterator[bytes]:
+        """The keys that the checks of new rows lock first, at the end of their statement."""
+        for reference in self._references:
+            if run.exec.deferral.deferred(reference.key):
+                continue
+            if not reference.to_primary_key:
+                return
+            yield from reference.keys_of_rows(rows)
+
     def moved(self, change: Changed, between: Collection[int], run: Run) -> None:
         """A row has gone to another partition. For the keys to the tables above, that is an update.
 
@@ -100,7 +110,20 @@ class _Reference:
         self._target = referenced.target
         self._keys = ReferencedKeys(referenced)
         self._to_target = KeyTypes(change.table, self.key, referenced.target).to_target
-        self._due = DueChecks(change.table.id, self.key, self._check, _add_row_keys)
+        self.to_primary_key = self._keys.primary
+        self._due = DueChecks(
+            change.table.id, self.key, self._check, _add_row_keys, self._keys_of if self.to_primary_key else None
+        )
+
+    def keys_of_rows(self, rows: Sequence[Row]) -> Iterator[bytes]:
+        """The keys that rows refer to."""
+        return self._keys_of(dict.fromkeys(tuple(self._pick(row)) for row in each(rows)))
+
+    def _keys_of(self, wanted: Collection[Values]) -> Iterator[bytes]:
+        return filter(None, map(self._key_of, each(wanted)))
+
+    def _key_of(self, values: Values) -> bytes | None:
+        return None if None in values else self._keys.of(self._to_target(values))
 
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Check later that the rows which are new, or refer to other values now, refer to something."""
@@ -139,10 +162,10 @@ class _Reference:
             return
         found: list[tuple[Values, bytes]] = Pile()
         for values in each(wanted):
-            key = None if None in values else self._keys.of(self._to_target(values))
+            key = self._key_of(values)
             if key is None:
                 await self._refuse(values, wanted[values], run)
-            else:
+            elif not is_kept(run.transaction, key):
                 found.append((values, key))
         for _ in range(1 if self._keys.primary else 2):  # an entry of another index names the row
             keys = Pile(key for _, key in each(found))
@@ -156,7 +179,7 @@ class _Reference:
 
     def _locks_now(self, values: Values, run: Run) -> bool:
         """Lock the row with this primary key; False where that is not all there is to do."""
-        key = self._keys.of(self._to_target(values)) if self._keys.primary and None not in values else None
+        key = self._key_of(values) if self.to_primary_key else None
         lock = None if key is None else run.transaction.lock_now(key, LockStrength.KEY_SHARE)
         return lock is not None and lock.value is not None
 

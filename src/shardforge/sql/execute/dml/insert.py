@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.chunks import Pile
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
+from shardforge.sql.execute.context import BATCH_ROWS, PORTION_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, chunks
 from shardforge.sql.execute.dml.conflict import Conflict
+from shardforge.sql.execute.dml.insert_locks import InsertLocks
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Inserter, rows_before
 from shardforge.sql.execute.dml.partitions import tables_of, target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
@@ -26,9 +28,13 @@ from shardforge.sql.execute.operators import ValuesScan
 from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.plan import nodes
+from shardforge.txn.statement_locks import keep_referenced
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
+
+_LISTS: Final = (nodes.Project, nodes.ValuesScan, nodes.FunctionScan)
+"""The sources of long VALUES and of unnest(). Only their last batch is not full."""
 
 
 class RowMaker:
@@ -97,6 +103,10 @@ class RowMaker:
                 spares.rows = 0
         return made
 
+    def given(self, source: Row) -> Row:
+        """A row in the stored order, with NULL for all that the source does not give."""
+        return tuple(self._pick(source + (None,) * (len(self._defaults) + 2)))
+
     def one_row(self, source: Function, returning: Returning | None) -> OneRow | None:
         """The way of one row of VALUES, when nothing follows from it and nothing may wait."""
         target = self._target
@@ -140,16 +150,37 @@ class Insert(TableOperator):
         single = self._source.single if isinstance(self._source, ValuesScan) else None
         if single is not None and self._conflict is None and tests == NO_TESTS:
             self.one_row = self._maker.one_row(single, self._returning)
+        self._statement = statement
+        self._lists_rows = all(isinstance(below, _LISTS) for below in nodes.all_below(node.source))
+        self._plain = self._conflict is None and tests == NO_TESTS and not (self.acts or target.fires)
+
+    @cached_property
+    def _locks(self) -> InsertLocks | None:
+        if not self._plain or self.target.table.partitioning:
+            return None
+        return InsertLocks(self._statement, self.target, numbered=self._maker.numbered)
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were inserted or updated, the RETURNING rows)."""
         if isinstance(self._source, ValuesScan) and len(self._source) <= (1 if self.acts else BATCH_ROWS):
-            return await self._insert(await self._source.all_rows(run), run, in_order=True)
+            return await self._insert_all(await self._source.all_rows(run), run)
         result: list[Row] = Pile()
         with closing(_Inserted(self, run, announced=False)) as returned:
             while (batch := await returned.next(ALL_ROWS)) is not None:
                 result += batch
         return run.memo[self], result
+
+    async def _insert_all(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
+        """As `_insert`, of all rows of the statement."""
+        locks = None if run.exec.coordinator.is_alone else self._locks
+        if locks is None:
+            return await self._insert(sources, run, in_order=True)
+        try:
+            if len(sources) == 1:
+                await locks.ask_with_serial(self._maker.given(tuple(sources[0])), run)
+            return await self._insert(sources, run, in_order=True, locks=locks)
+        finally:
+            run.transaction.row_locks.drop_ahead()
 
     def open(self, run: Run) -> Cursor:
         return _Inserted(self, run, announced=True)
@@ -168,7 +199,9 @@ class Insert(TableOperator):
         """Insert rows of the target columns, for COPY; how many. After an error `run.failed` is a row's offset."""
         return (await self._insert(sources, run, in_order=False))[0]
 
-    async def _insert(self, sources: Sequence[Row], run: Run, *, in_order: bool) -> tuple[int, list[Row]]:
+    async def _insert(
+        self, sources: Sequence[Row], run: Run, *, in_order: bool, locks: InsertLocks | None = None
+    ) -> tuple[int, list[Row]]:
         """(how many rows were inserted or updated, the RETURNING rows).
 
         `in_order`: a duplicate key is reported before what is wrong with a later row. COPY looks at its keys last.
@@ -180,7 +213,7 @@ class Insert(TableOperator):
         if len(kept) < len(rows):
             rows, sources = [rows[offset] for offset in kept], [sources[offset] for offset in kept]
         try:
-            stored = await self._store(rows, sources, run, in_order=in_order)
+            stored = await self._store(rows, sources, run, in_order=in_order, locks=locks)
         except DatabaseError:
             if run.failed is not None and run.failed < len(kept):
                 run.failed = kept[run.failed]
@@ -190,7 +223,7 @@ class Insert(TableOperator):
         return len(stored), await self._returning.rows([row + source for row, source in stored], run)
 
     async def _store(
-        self, rows: Sequence[Row], sources: Sequence[Row], run: Run, *, in_order: bool
+        self, rows: Sequence[Row], sources: Sequence[Row], run: Run, *, in_order: bool, locks: InsertLocks | None = None
     ) -> list[tuple[Row, Row]]:
         """(stored row, source row) of each row that was inserted or has updated another."""
         try:
@@ -203,7 +236,10 @@ class Insert(TableOperator):
             return []
         if self._conflict is not None:
             return await self._conflict.insert(proposed, sources, run)
+        referenced = () if locks is None else await locks.ask(proposed, run)
         await self._inserter.store(proposed, run, numbered=self._maker.numbered)
+        if locks is not None:
+            await keep_referenced(run.transaction, referenced)
         return list(zip(proposed, sources, strict=True))
 
     async def _insert_apart(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
@@ -241,7 +277,10 @@ class _Inserted(Cursor):
             await self._begin()
         while True:
             for portion in self._portions:
-                done, result = await insert._insert(portion, run, in_order=True)
+                whole = insert._lists_rows and not self._count and len(portion) < BATCH_ROWS
+                done, result = await (
+                    insert._insert_all(portion, run) if whole else insert._insert(portion, run, in_order=True)
+                )
                 self._count += done
                 await run.changed()
                 if result:
@@ -249,7 +288,8 @@ class _Inserted(Cursor):
             batch = await self._source.next(ALL_ROWS) if self._kept is None else next(self._kept, None)
             if batch is None:
                 break
-            self._portions = chunks(batch, 1) if insert.acts else portions(batch)
+            size = PORTION_ROWS if run.exec.coordinator.is_alone else BATCH_ROWS  # each costs round trips
+            self._portions = chunks(batch, 1 if insert.acts else size)
         self.close()
         run.memo[insert] = self._count
         if self._announced:
