@@ -30,7 +30,9 @@ class Tickets:
     async def prepare(self, session: Session) -> None:
         """Desks that have sold nothing."""
         await session.execute("CREATE TABLE IF NOT EXISTS desks (id int PRIMARY KEY, sold int)")
-        await session.execute("CREATE TABLE IF NOT EXISTS tickets (id serial PRIMARY KEY, sale int, desk int)")
+        await session.execute(  # in the order of its key, a row gets its id together with its lock
+            "CREATE TABLE IF NOT EXISTS tickets (id serial PRIMARY KEY, sale int, desk int) WITH (sharding = 'range')"
+        )
         await session.execute(
             f"INSERT INTO desks SELECT n, 0 FROM generate_series(1, {DESKS}) n ON CONFLICT DO NOTHING"
         )
