@@ -297,7 +297,7 @@ MUTANTS = {
     ),
     "row locks overlook the mark": (
         a_change_of_one_row_waits_for_ddl,
-        (Transaction.lock, "await self.definitions.catch_up()", "pass"),
+        (Transaction.settle_locks, "await self.definitions.catch_up()", "pass"),
     ),
     "a statement begins again with its old plan": (
         changes_wait_for_a_row_that_moves,
