@@ -1,1 +1,1 @@
-"""Wagtail, Synapse and Prefect, each on PostgreSQL and on ShardForge."""
+"""Wagtail, Synapse, Prefect and Dagster, each on PostgreSQL and on ShardForge."""

@@ -1,6 +1,6 @@
 """The servers' processor time under whole applications, on PostgreSQL and on ShardForge.
 
-    python -m bench.applications [--nodes 3] [--runs 3] [wagtail] [synapse] [prefect]
+    python -m bench.applications [--nodes 3] [--runs 3] [wagtail] [synapse] [prefect] [dagster]
 
 Each application gets one line of JSON, after two or three minutes a run. The first run installs its pinned version
 into `shardforge-applications` under the temporary directory. Telemetry is off, and everything listens on loopback.
@@ -28,13 +28,14 @@ from pathlib import Path
 from statistics import median
 
 from bench.applications.answers import differences
+from bench.applications.dagster import Dagster
 from bench.applications.measuring import COUNTERS, SIDES, Run, measure
 from bench.applications.prefect import Prefect
 from bench.applications.synapse import Synapse
 from bench.applications.wagtail import Wagtail
 from bench.servers import postgres_folder
 
-APPLICATIONS = {"wagtail": Wagtail, "synapse": Synapse, "prefect": Prefect}
+APPLICATIONS = {"wagtail": Wagtail, "synapse": Synapse, "prefect": Prefect, "dagster": Dagster}
 DIFFERENCES_SHOWN = 10
 
 
