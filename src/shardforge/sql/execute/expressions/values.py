@@ -29,13 +29,15 @@ from shardforge.sql.types.values import Array, Jsonb, Record
 def _io_cast(expression: tree.IoCast, layout: Layout) -> Function:
     arg = compile_expression(expression.arg, layout)
     source, target = expression.arg.type, expression.type
+    from_text, to_text = source in (oids.TEXT, oids.VARCHAR), target in (oids.TEXT, oids.VARCHAR)
 
     def cast(row: Any, ctx: Any) -> Any:
         value = arg(row, ctx)
         if value is None:
             return None
         settings = ctx.eval.settings
-        return input_function(target, settings)(output_function(source, settings)(value))
+        text = value if from_text else output_function(source, settings)(value)
+        return text if to_text else input_function(target, settings)(text)
 
     return cast
 

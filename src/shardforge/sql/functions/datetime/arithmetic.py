@@ -7,6 +7,7 @@ timestamptz the first two happen in the session's zone. Source: PostgreSQL 15, s
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
@@ -83,12 +84,18 @@ def date_to_timestamp(days: int) -> int:
 def add_months(local: int, months: int) -> int:
     """A local time some months later, the day clamped to the month's last."""
     days, rest = divmod(local, USECS_PER_DAY)
+    return _months_later(days, months) + rest
+
+
+@lru_cache(maxsize=4096)
+def _months_later(days: int, months: int) -> int:
+    """The midnight so many months after a date. Most rows of a table share their day with others."""
     year, month, day = date_fields(days)
     year_shift, month = divmod(month - 1 + months, 12)
     year, month = year + year_shift, month + 1
     if not -4714 <= year <= 294277:
         raise timestamp_out_of_range()
-    return days_of(year, month, min(day, month_days(year, month))) * USECS_PER_DAY + rest
+    return days_of(year, month, min(day, month_days(year, month))) * USECS_PER_DAY
 
 
 @implements("timestamp_pl_interval")

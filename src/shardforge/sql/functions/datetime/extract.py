@@ -42,6 +42,7 @@ _TIMETZ = "time with time zone"
 _TIMESTAMP = "timestamp without time zone"
 _TIMESTAMPTZ = "timestamp with time zone"
 _INTERVAL = "interval"
+_SCALES = {"microsecond": 0, "millisecond": 3, "second": 6}
 _CLOCK_FIELDS = frozenset(("microsecond", "millisecond", "second", "minute", "hour"))
 _GROWING = frozenset(("year", "decade", "century", "millennium", "julian", "isoyear", "epoch"))
 _KNOWN = _CLOCK_FIELDS | _GROWING | {"day", "month", "quarter", "week", "dow", "isodow", "doy"}
@@ -63,11 +64,6 @@ def _numeric(amount: _Scaled) -> Decimal:
 def _double(amount: _Scaled) -> float:
     divisor: int = 10**amount.scale
     return amount.value / divisor
-
-
-def _second_field(field: str, second: int, micros: int) -> _Scaled:
-    total = second * USECS_PER_SECOND + micros
-    return _Scaled(total, {"microsecond": 0, "millisecond": 3, "second": 6}[field])
 
 
 def _date_field(field: str, year: int, month: int, day: int) -> int | None:
@@ -103,15 +99,17 @@ def _date_field(field: str, year: int, month: int, day: int) -> int | None:
     return None
 
 
-def _moment_field(field: str, fields: Fields) -> _Scaled | None:
-    if field in ("microsecond", "millisecond", "second"):
-        return _second_field(field, fields.second, fields.micros)
-    if field == "minute":
-        return _Scaled(fields.minute)
-    if field == "hour":
-        return _Scaled(fields.hour)
-    found = _date_field(field, fields.year, fields.month, fields.day)
-    return None if found is None else _Scaled(found)
+def _local_field(name: str, field: str, local: int, type_name: str, numeric: bool) -> Number:
+    """A field of a finite local time. Only its time of day or only its date is taken apart."""
+    if field == "julian":
+        return _julian(split(local), numeric)
+    if field in _CLOCK_FIELDS and (amount := _time_field(field, local % USECS_PER_DAY)):
+        return _numeric(amount) if numeric else _double(amount)
+    year, month, day = date_fields(local // USECS_PER_DAY)
+    found = _date_field(field, year, month, day)
+    if found is None:
+        raise _refusal(name, field, type_name)
+    return Decimal(found) if numeric else float(found)
 
 
 def _day_micros(fields: Fields) -> int:
@@ -155,13 +153,7 @@ def _timestamp(name: str, value: int, numeric: bool) -> Number | None:
         return _infinite(name, field, value > 0, _TIMESTAMP, numeric, False)
     if field == "epoch":
         return _epoch(value, numeric)
-    fields = split(value)
-    if field == "julian":
-        return _julian(fields, numeric)
-    found = _moment_field(field, fields)
-    if found is None:
-        raise _refusal(name, field, _TIMESTAMP)
-    return _numeric(found) if numeric else _double(found)
+    return _local_field(name, field, value, _TIMESTAMP, numeric)
 
 
 def _timestamptz(ctx: EvalContext, name: str, value: int, numeric: bool) -> Number | None:
@@ -172,17 +164,10 @@ def _timestamptz(ctx: EvalContext, name: str, value: int, numeric: bool) -> Numb
     if field == "epoch":
         return _epoch(value, numeric)
     offset = zone_of(ctx).offset_at(value)
-    fields = split(value + offset * USECS_PER_SECOND)
-    if field == "julian":
-        return _julian(fields, numeric)
-    found: _Scaled | None
     if field in _ZONE_FIELDS:
-        found = _Scaled(_zone_field(field, offset))
-    else:
-        found = _moment_field(field, fields)
-    if found is None:
-        raise _refusal(name, field, _TIMESTAMPTZ)
-    return _numeric(found) if numeric else _double(found)
+        found = _zone_field(field, offset)
+        return Decimal(found) if numeric else float(found)
+    return _local_field(name, field, value + offset * USECS_PER_SECOND, _TIMESTAMPTZ, numeric)
 
 
 def _zone_field(field: str, offset: int) -> int:
@@ -195,7 +180,7 @@ def _zone_field(field: str, offset: int) -> int:
 
 def _time_field(field: str, micros: int) -> _Scaled | None:
     if field in ("microsecond", "millisecond", "second"):
-        return _Scaled(micros % USECS_PER_MINUTE, {"microsecond": 0, "millisecond": 3, "second": 6}[field])
+        return _Scaled(micros % USECS_PER_MINUTE, _SCALES[field])
     if field == "minute":
         return _Scaled(micros // USECS_PER_MINUTE % 60)
     if field == "hour":
@@ -248,7 +233,7 @@ def _interval_field(field: str, value: Interval) -> _Scaled | None:
     if field in whole:
         return _Scaled(whole[field])
     if field in ("microsecond", "millisecond", "second"):
-        return _second_field(field, 0, rest)
+        return _Scaled(rest, _SCALES[field])
     if field == "epoch":
         quarter_days = 1461 * years + 120 * months + 4 * value.days
         return _Scaled(quarter_days * 21_600 * USECS_PER_SECOND + value.micros, 6)

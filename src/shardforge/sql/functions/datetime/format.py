@@ -6,10 +6,12 @@ src/backend/utils/adt/formatting.c.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import zone_of
@@ -41,7 +43,6 @@ class _Moment:
     minute: int
     second: int
     micros: int
-    year_day: int
     interval: bool = False
     offset: int = 0
     zone: str = ""
@@ -50,6 +51,13 @@ class _Moment:
     def shown_year(self) -> int:
         """The year as written: BC years count from 1, an interval's years as they are."""
         return self.year if self.interval or self.year > 0 else 1 - self.year
+
+    @property
+    def year_day(self) -> int:
+        """The day of the year; all days of an interval."""
+        if self.interval:
+            return (self.year * MONTHS_PER_YEAR + self.month) * 30 + self.day
+        return julian_of(self.year, self.month, self.day) - julian_of(self.year, 1, 1) + 1
 
     @property
     def iso_year(self) -> int:
@@ -73,11 +81,11 @@ def _padded(value: int, width: int, node: TemplateNode) -> str:
     """A number with leading zeros, one more place for a minus sign."""
     if node.fill:
         return str(value)
-    return f"{value:0{width if value >= 0 else width + 1}d}"
+    return str(value).zfill(width if value >= 0 else width + 1)
 
 
 def _ordinal(number: str, node: TemplateNode) -> str:
-    if not node.ordinal:
+    if not number:
         return number
     teen = len(number) > 1 and number[-2] == "1"
     suffix = "th" if teen else {"1": "st", "2": "nd", "3": "rd"}.get(number[-1], "th")
@@ -215,7 +223,7 @@ def _hour12(moment: _Moment) -> int:
 
 def _fixed(width: int, value: Callable[[_Moment], int]) -> Callable[[_Moment, TemplateNode], str]:
     """A writer like `_number`, in which a minus sign takes one of the places."""
-    return lambda moment, node: str(value(moment)) if node.fill else f"{value(moment):0{width}d}"
+    return lambda moment, node: str(value(moment)) if node.fill else str(value(moment)).zfill(width)
 
 
 _Writer = Callable[[_Moment, TemplateNode], str]
@@ -269,27 +277,33 @@ _NUMBERS: dict[str, _Writer] = {
 _CALENDAR_NUMBERS = frozenset(("IDDD", "IW", "J", "IYYY", "IYY", "IY", "I"))
 
 
+def _refused(_moment: _Moment, node: TemplateNode) -> str:
+    raise QueryError(f'the field "{node.text}" of an interval is not supported by to_char', "0A000")
+
+
+def _with_ordinal(moment: _Moment, node: TemplateNode) -> str:
+    return _ordinal(_NUMBERS[node.name](moment, node), node)
+
+
+def _writer(node: TemplateNode, interval: bool) -> _Writer | None:
+    """The writer of a field; None for a literal character."""
+    if node.kind is not NodeKind.FIELD:
+        return None
+    if interval and node.name in _CALENDAR_NUMBERS:
+        return _refused
+    return _NAMES.get(node.name) or (_with_ordinal if node.ordinal else _NUMBERS[node.name])
+
+
+@lru_cache(maxsize=512)
+def _prepared(template: str, interval: bool) -> Sequence[tuple[_Writer | None, TemplateNode]]:
+    return frozen((_writer(node, interval), node) for node in each(parse_template(template)))
+
+
 def _write(moment: _Moment, template: str) -> str:
     out = ""
-    for node in each(parse_template(template)):
-        if node.kind is not NodeKind.FIELD:
-            out += node.text
-            continue
-        name = node.name
-        if name in _NAMES:
-            out += _NAMES[name](moment, node)
-            continue
-        if moment.interval and name in _CALENDAR_NUMBERS:
-            raise QueryError(f'the field "{node.text}" of an interval is not supported by to_char', "0A000")
-        text = _NUMBERS[name](moment, node)
-        out += _ordinal(text, node) if text and name != "TZM" else text
+    for write, node in each(_prepared(template, moment.interval)):
+        out += node.text if write is None else write(moment, node)
     return out
-
-
-def _of_timestamp(local: int) -> _Moment:
-    fields = split(local)
-    day = julian_of(fields.year, fields.month, fields.day) - julian_of(fields.year, 1, 1) + 1
-    return _Moment(*fields, year_day=day)
 
 
 @implements("timestamp_to_char")
@@ -297,7 +311,7 @@ def timestamp_to_char(value: int, template: str) -> str | None:
     """to_char of a timestamp; infinity has no form."""
     if is_timestamp_infinite(value) or not template:
         return None
-    return _write(_of_timestamp(value), template)
+    return _write(_Moment(*split(value)), template)
 
 
 @implements("timestamptz_to_char", context=True)
@@ -307,7 +321,7 @@ def timestamptz_to_char(ctx: EvalContext, value: int, template: str) -> str | No
         return None
     zone = zone_of(ctx)
     offset = zone.offset_at(value)
-    moment = _of_timestamp(value + offset * USECS_PER_SECOND)
+    moment = _Moment(*split(value + offset * USECS_PER_SECOND))
     moment.offset, moment.zone = offset, zone.abbreviation_at(value)
     return _write(moment, template)
 
@@ -332,7 +346,6 @@ def interval_to_char(value: Interval, template: str) -> str | None:
         minutes,
         seconds,
         rest - seconds * USECS_PER_SECOND,
-        year_day=value.months * 30 + value.days,
         interval=True,
     )
     return _write(moment, template)

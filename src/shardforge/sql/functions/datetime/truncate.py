@@ -5,8 +5,6 @@ Source: PostgreSQL 15, sections 9.9.2 and 9.9.3, and timestamp_age.
 
 from __future__ import annotations
 
-import operator
-
 from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import (
@@ -25,14 +23,12 @@ from shardforge.sql.types.datetime.calendar import (
     USECS_PER_HOUR,
     USECS_PER_MINUTE,
     USECS_PER_SECOND,
-    Fields,
     date_fields,
     day_of_week,
     days_of,
     is_date_infinite,
     is_timestamp_infinite,
     month_days,
-    split,
 )
 from shardforge.sql.types.datetime.interval_text import INT64, checked, truncated
 from shardforge.sql.types.datetime.timezone import Zone
@@ -150,36 +146,25 @@ def date_bin(stride: Interval, source: int, origin: int) -> int:
     return checked_timestamp(origin + (source - origin) // size * size)
 
 
-def _difference(later: Fields, earlier: Fields, *, swapped: bool) -> Interval:
-    """Field by field, borrowing upward; `swapped` when the first of the two given was the earlier."""
-    micros, second, minute, hour, day, month, year = map(operator.sub, reversed(later), reversed(earlier))
-    if micros < 0:
-        micros, second = micros + USECS_PER_SECOND, second - 1
-    if second < 0:
-        second, minute = second + 60, minute - 1
-    if minute < 0:
-        minute, hour = minute + 60, hour - 1
-    if hour < 0:
-        hour, day = hour + 24, day - 1
-    while day < 0:
-        # The month whose length is borrowed is that of the earlier of the two moments.
-        day += month_days(earlier.year, earlier.month)
-        month -= 1
-    while month < 0:
-        month, year = month + MONTHS_PER_YEAR, year - 1
-    time = ((hour * 60 + minute) * 60 + second) * USECS_PER_SECOND + micros
-    months = year * MONTHS_PER_YEAR + month
-    return checked(-months, -day, -time) if swapped else checked(months, day, time)
-
-
 @implements("timestamp_age")
 def timestamp_age(a: int, b: int) -> Interval:
     """The calendar time from b to a, in years, months, days and less."""
     if is_timestamp_infinite(a) or is_timestamp_infinite(b):
         raise timestamp_out_of_range()
-    if a < b:
-        return _difference(split(b), split(a), swapped=True)
-    return _difference(split(a), split(b), swapped=False)
+    return _difference(a, b, 1) if a >= b else _difference(b, a, -1)
+
+
+def _difference(later: int, earlier: int, sign: int) -> Interval:
+    """Field by field, borrowing upward. The month whose length is borrowed is that of the earlier moment."""
+    year, month, day = date_fields(later // USECS_PER_DAY)
+    first_year, first_month, first_day = date_fields(earlier // USECS_PER_DAY)
+    months, days = (year - first_year) * MONTHS_PER_YEAR + month - first_month, day - first_day
+    time = later % USECS_PER_DAY - earlier % USECS_PER_DAY
+    if time < 0:
+        time, days = time + USECS_PER_DAY, days - 1
+    if days < 0:
+        days, months = days + month_days(first_year, first_month), months - 1
+    return Interval(sign * months, sign * days, sign * time)
 
 
 @implements("timestamptz_age", context=True)

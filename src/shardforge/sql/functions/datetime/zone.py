@@ -7,6 +7,7 @@ take the offset before it, ambiguous ones the offset after. Source: PostgreSQL 1
 from __future__ import annotations
 
 import math
+from functools import lru_cache
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
@@ -37,18 +38,18 @@ from shardforge.sql.types.values import Interval, TimeTz
 
 def find_named_zone(name: str) -> tz.Zone:
     """The zone of an abbreviation, full name or POSIX specification; 22023 when unknown."""
+    return _named(name)[0]
+
+
+@lru_cache(maxsize=256)
+def _named(name: str) -> tuple[tz.Zone, bool]:
+    """The zone, and whether the name is an abbreviation whose meaning changed over time."""
     abbreviation = tz.abbreviation_offset(name)
     if abbreviation is None:
-        return tz.require_zone(name)
+        return tz.require_zone(name), False
     if isinstance(abbreviation, int):
-        return tz.FixedZone(name, abbreviation, name.upper())
-    return abbreviation
-
-
-def _changing(name: str) -> tz.Zone | None:
-    """The zone behind an abbreviation whose meaning changed over time, else None."""
-    abbreviation = tz.abbreviation_offset(name)
-    return None if abbreviation is None or isinstance(abbreviation, int) else abbreviation
+        return tz.FixedZone(name, abbreviation, name.upper()), False
+    return abbreviation, True
 
 
 @implements("timestamp_zone")
@@ -56,11 +57,8 @@ def timestamp_zone(name: str, local: int) -> int:
     """The moment when clocks in a zone show a local time."""
     if is_timestamp_infinite(local):
         return local
-    changing = _changing(name)
-    if changing is not None:
-        offset = tz.dynamic_offset_of_local(name, changing, local)
-    else:
-        offset = find_named_zone(name).offset_of_local(local)
+    zone, changing = _named(name)
+    offset = tz.dynamic_offset_of_local(name, zone, local) if changing else zone.offset_of_local(local)
     return checked_timestamp(local - offset * USECS_PER_SECOND)
 
 
@@ -73,11 +71,9 @@ def timestamptz_zone(name: str, value: int) -> int:
 
 
 def _offset_at(name: str, value: int) -> int:
-    changing = _changing(name)
-    if changing is None:
-        return find_named_zone(name).offset_at(value)
-    meant = tz.meaning_at(name, changing, value)
-    return changing.offset_at(value) if meant is None else meant
+    zone, changing = _named(name)
+    meant = tz.meaning_at(name, zone, value) if changing else None
+    return zone.offset_at(value) if meant is None else meant
 
 
 @implements("timetz_zone", context=True)

@@ -11,6 +11,7 @@ import datetime
 import re
 import struct
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Protocol
 
 from shardforge.errors import QueryError
@@ -278,6 +279,8 @@ def _time_of_day(found: Decoded) -> int:
 
 # Output ---------------------------------------------------------------------------------------
 
+_TWO_DIGITS = tuple(f"{number:02d}" for number in range(60))
+
 
 def _year_text(year: int) -> tuple[str, str]:
     return (f"{year:04d}", "") if year > 0 else (f"{1 - year:04d}", " BC")
@@ -299,11 +302,11 @@ def format_date(days: int) -> str:
 def format_time(micros: int) -> str:
     """A time of day, with as many fraction digits as it needs."""
     seconds, fraction = divmod(micros, USECS_PER_SECOND)
-    minutes, second = divmod(seconds, 60)
-    text = f"{minutes // 60:02d}:{minutes % 60:02d}:{second:02d}"
+    text = f"{str(seconds // 3600).zfill(2)}:{_TWO_DIGITS[seconds // 60 % 60]}:{_TWO_DIGITS[seconds % 60]}"
     return f"{text}.{fraction:06d}".rstrip("0") if fraction else text
 
 
+@lru_cache(maxsize=64)
 def format_offset(east: int) -> str:
     """A zone offset as +02, -03:30 or +01:02:03."""
     sign = "-" if east < 0 else "+"
@@ -319,14 +322,17 @@ def format_timetz(value: TimeTz) -> str:
     return format_time(value.micros) + format_offset(-value.zone)
 
 
+@lru_cache(maxsize=4096)
+def _date_and_era(days: int) -> tuple[str, str]:
+    """Most rows of a table share their day with others."""
+    date, blank, era = format_date(days).partition(" ")
+    return date, blank + era
+
+
 def _format_moment(micros: int, zone_text: str, separator: str = " ") -> str:
     days, rest = divmod(micros, USECS_PER_DAY)
-    if -730_119 <= days <= 2_921_939:
-        date = datetime.date.fromordinal(days + 730_120).isoformat()
-        return f"{date}{separator}{format_time(rest)}{zone_text}"
-    year, month, day = date_of_julian(days + EPOCH_JULIAN)
-    digits, era = _year_text(year)
-    return f"{digits}-{month:02d}-{day:02d}{separator}{format_time(rest)}{zone_text}{era}"
+    date, era = _date_and_era(days)
+    return f"{date}{separator}{format_time(rest)}{zone_text}{era}"
 
 
 def format_timestamp(micros: int, separator: str = " ") -> str:
@@ -365,8 +371,13 @@ def timestamp_output(settings: Settings) -> Callable[[int], str]:
 
 def timestamptz_output(settings: Settings) -> Callable[[int], str]:
     """Writes timestamps with time zone for a session."""
-    zone = session_zone(settings.timezone)
-    style, order = _style(settings)
+    return _timestamptz_output(settings.timezone, settings.datestyle)
+
+
+@lru_cache(maxsize=64)
+def _timestamptz_output(timezone: str, datestyle: str) -> Callable[[int], str]:
+    zone = session_zone(timezone)
+    style, _, order = datestyle.partition(", ")
     if style != "ISO":
         return timestamp_text(style, order, format_time, zone)
     if isinstance(zone, FixedZone):

@@ -23,6 +23,7 @@ from shardforge.sql.types.datetime.calendar import USECS_PER_DAY, days_of
 from shardforge.sql.types.datetime.timezone_abbreviations import DYNAMIC, FIXED
 
 _EPOCH = datetime.datetime(2000, 1, 1)  # noqa: DTZ001 (values are local or UTC by context)
+_MICROSECOND = datetime.timedelta(microseconds=1)
 _FIRST = days_of(2, 1, 1) * USECS_PER_DAY
 _LAST = days_of(9999, 1, 1) * USECS_PER_DAY
 _CYCLE = 146_097 * USECS_PER_DAY
@@ -78,13 +79,14 @@ class NamedZone:
     def __init__(self, name: str, rules: zoneinfo.ZoneInfo) -> None:
         self.name = name
         self._rules = rules
+        self._epoch = _EPOCH.replace(tzinfo=rules)
         fixed = rules.utcoffset(None)
         self.fixed_offset: int | None = None if fixed is None else _seconds(fixed)
 
     def offset_at(self, micros: int) -> int:
         """Seconds east of UTC at a UTC moment."""
-        moment = _datetime(micros).replace(tzinfo=self._rules)
-        return _seconds(self._rules.fromutc(moment).utcoffset())
+        moment = _datetime(micros, self._epoch)
+        return _seconds(self._rules.utcoffset(self._rules.fromutc(moment)))
 
     def offset_of_local(self, micros: int) -> int:
         """Seconds east at a local time; in a gap the offset before it, when ambiguous the one after."""
@@ -95,12 +97,12 @@ class NamedZone:
 
     def abbreviation_at(self, micros: int) -> str:
         """The abbreviation in use at a UTC moment."""
-        moment = _datetime(micros).replace(tzinfo=self._rules)
+        moment = _datetime(micros, self._epoch)
         return self._rules.fromutc(moment).tzname() or ""
 
     def saves_daylight_at(self, micros: int) -> bool:
         """Whether daylight saving time is in force at a UTC moment."""
-        return bool(self._rules.fromutc(_datetime(micros).replace(tzinfo=self._rules)).dst())
+        return bool(self._rules.fromutc(_datetime(micros, self._epoch)).dst())
 
 
 def _seconds(offset: datetime.timedelta | None) -> int:
@@ -108,12 +110,12 @@ def _seconds(offset: datetime.timedelta | None) -> int:
     return offset.days * 86400 + offset.seconds
 
 
-def _datetime(micros: int) -> datetime.datetime:
+def _datetime(micros: int, epoch: datetime.datetime = _EPOCH) -> datetime.datetime:
     if micros < _FIRST:
         micros = _FIRST
     elif micros >= _LAST:
         micros = (micros - _CYCLE_START) % _CYCLE + _CYCLE_START
-    return _EPOCH + datetime.timedelta(microseconds=micros)
+    return epoch + _MICROSECOND * micros
 
 
 UTC = FixedZone("UTC", 0, "UTC")
