@@ -6,9 +6,9 @@ compare dates with and without time zone; only they have a context. Source: Post
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import Any
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
@@ -18,27 +18,21 @@ from shardforge.sql.types.json.jsonpath import JsonPath
 from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.values import Jsonb, JsonTree
 
+_NO_VARIABLES: Final = Jsonb({})
+
 
 def _evaluator(context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb) -> Evaluator:
-    if not isinstance(variables.value, dict):
+    if not variables.is_object():
         raise QueryError(
             '"vars" argument is not an object',
             "22023",
             detail='Jsonpath parameters should be encoded as key-value pairs of "vars" object.',
         )
-    return Evaluator(path, value.value, variables.value, context)
+    return Evaluator(path, value, variables, context)
 
 
-@contextmanager
-def _silencing(silent: bool) -> Iterator[None]:
-    """Ends quietly at an error about the data's shape, if asked to."""
-    try:
-        yield
-    except QueryError as error:
-        if not (silent and error.sqlstate.startswith(SUPPRESSIBLE)):
-            raise
-    except RecursionError:
-        raise QueryError("stack depth limit exceeded", "54001") from None
+def _too_deep() -> QueryError:
+    return QueryError("stack depth limit exceeded", "54001")
 
 
 def _select(
@@ -48,8 +42,13 @@ def _select(
     evaluator = _evaluator(context, value, path, variables)
 
     def selected() -> Iterator[JsonTree]:
-        with _silencing(silent):
+        try:
             yield from evaluator.run()
+        except QueryError as error:
+            if not (silent and error.sqlstate.startswith(SUPPRESSIBLE)):
+                raise
+        except RecursionError:
+            raise _too_deep() from None
 
     return list_of(selected())
 
@@ -60,15 +59,20 @@ def path_exists(
 ) -> bool | None:
     """Whether the path selects anything."""
     evaluator = _evaluator(context, value, path, variables)
-    with _silencing(silent):
+    try:
         return evaluator.any_item(path.root)
+    except QueryError as error:
+        if not (silent and error.sqlstate.startswith(SUPPRESSIBLE)):
+            raise
+    except RecursionError:
+        raise _too_deep() from None
     return None
 
 
 @implements("jsonb_path_exists_opr")
 def path_exists_operator(value: Jsonb, path: JsonPath) -> bool | None:
     """value @? path."""
-    return path_exists(None, value, path, Jsonb({}), True)
+    return path_exists(None, value, path, _NO_VARIABLES, True)
 
 
 @implements("jsonb_path_match_tz", context=True)
@@ -89,7 +93,7 @@ def path_match(
 @implements("jsonb_path_match_opr")
 def path_match_operator(value: Jsonb, path: JsonPath) -> bool | None:
     """value @@ path."""
-    return path_match(None, value, path, Jsonb({}), True)
+    return path_match(None, value, path, _NO_VARIABLES, True)
 
 
 @implements("jsonb_path_query_tz", context=True)
@@ -117,10 +121,6 @@ def path_query_first(
     return Jsonb(found[0]) if found else None
 
 
-def _without_zone(function: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda *args: function(None, *args)
-
-
 for _name, _function in {
     "exists": path_exists,
     "match": path_match,
@@ -128,4 +128,4 @@ for _name, _function in {
     "query_array": path_query_array,
     "query_first": path_query_first,
 }.items():
-    implements(f"jsonb_path_{_name}")(_without_zone(_function))
+    implements(f"jsonb_path_{_name}")(partial(_function, None))

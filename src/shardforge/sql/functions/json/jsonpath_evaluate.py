@@ -3,18 +3,21 @@
 Lax mode unwraps arrays where a step expects their elements, wraps single values where it expects an array, and
 forgives missing structure; strict mode does neither. Predicates are three-valued: None is unknown, and an error
 inside one makes it unknown. Source: PostgreSQL 15, section 9.16.2, and src/backend/utils/adt/jsonpath_exec.c.
+
+A sequence is a list while each step selects at most one item. From the first step that may select more, it is an
+iterator, which evaluates no further than it is read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from decimal import Decimal
 from itertools import chain
+from operator import eq, ge, gt, le, lt, ne
 from typing import Any, TypeGuard
 
 from shardforge.errors import QueryError, abridged, unsupported
-from shardforge.scheduler.yielding import parts, yield_point
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json.binary import type_name
 from shardforge.sql.functions.json.binary_places import place_of
@@ -36,7 +39,7 @@ from shardforge.sql.types.json.jsonpath import COMPARISONS, LAST_LEVEL, PREDICAT
 from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.regex_options import xquery_options
-from shardforge.sql.types.values import JsonTree
+from shardforge.sql.types.values import Jsonb, JsonTree
 
 _ARITHMETIC: dict[str, Callable[[Decimal, Decimal], Decimal]] = {
     "+": numeric_add,
@@ -50,6 +53,9 @@ _ROUNDING: dict[str, Callable[[Decimal], Decimal]] = {
     "floor": numeric_floor,
     "ceiling": numeric_ceil,
 }
+_HOLDS: dict[str, Callable[[Any, Any], bool]] = {"==": eq, "!=": ne, "<": lt, ">": gt, "<=": le, ">=": ge}
+_SCALARS = frozenset((str, Decimal, bool))
+_LITERALS = {"true": True, "false": False, "null": None}
 _MEMBER = "2203A"
 _ARRAY = "22039"
 _SUBSCRIPT = "22033"
@@ -71,7 +77,7 @@ def is_number(tree: JsonTree) -> bool:
 class Evaluator:
     """Evaluates one path over a root document, with its variables and its mode."""
 
-    def __init__(self, path: JsonPath, root: JsonTree, variables: JsonTree, context: EvalContext | None = None) -> None:
+    def __init__(self, path: JsonPath, root: Jsonb, variables: Jsonb, context: EvalContext | None = None) -> None:
         """`context`: where dates without a time zone get one."""
         self.context = context
         self.path = path
@@ -79,7 +85,9 @@ class Evaluator:
         self.variables = variables
         self.lax = path.lax
         self.forgiving = path.lax
-        self.current: JsonTree = root
+        self.current: JsonTree = None
+        self.by_text = not path.has_keyvalue
+        """Whether the next `$` may skip through the stored text. The ids of .keyvalue() need the whole tree."""
         self.base = (root, 0)
         """The document that the current items are in, and its number: the variables' is 1, those of pairs follow."""
         self.pairs = 2
@@ -95,40 +103,72 @@ class Evaluator:
             return bool(self.items(node))
         if node.kind in ("plus", "minus"):
             return any(map(is_number, self.unwrapped(node.parts[0])))
-        return next((True for _ in self.stream(node)), False)
+        for _ in self.stream(node):
+            return True
+        return False
 
     # Items ------------------------------------------------------------------------------------
 
     def items(self, node: PathNode) -> list[JsonTree]:
         """The whole sequence an expression denotes."""
-        return list_of(self.stream(node))
+        found = self.stream(node)
+        return found if isinstance(found, list) else list_of(found)
 
-    def stream(self, node: PathNode) -> Iterator[JsonTree]:
+    def stream(self, node: PathNode) -> Iterable[JsonTree]:
         """The sequence an expression denotes."""
-        if node.kind == "path":
-            before, first = self.base, node.parts[0]
-            for item in self.items(first):
-                if first.kind in ("$", "variable"):
-                    self.base = (self.root, 0) if first.kind == "$" else (self.variables, 1)
-                yield from self.follow(node.parts, 1, item, unwrap=self.lax)
-                self.base = before
-        elif node.kind in ("plus", "minus"):
-            yield from self.unary(node)
+        if node.kind != "path":
+            return self.unary(node) if node.kind in ("plus", "minus") else [self.value(node)]
+        steps, before = node.parts, self.base
+        kind = steps[0].kind
+        if kind == "@":
+            at, item = 1, self.current
+        elif kind == "$":
+            at, item = self.enter(steps)
+            self.base = (self.root, 0)
+        elif kind == "variable":
+            at, item = 1, self.value(steps[0])
+            self.base = (self.variables, 1)
         else:
-            yield self.value(node)
+            return self.back_to(before, self.follow_each(steps, 1, self.items(steps[0]), self.lax))
+        found = self.follow(steps, at, item, self.lax)
+        if not isinstance(found, list):
+            return self.back_to(before, found)
+        self.base = before
+        return found
+
+    def back_to(self, base: tuple[Jsonb, int], found: Iterable[JsonTree]) -> Iterator[JsonTree]:
+        """The items, after which the base is put back."""
+        yield from found
+        self.base = base
+
+    def enter(self, steps: Sequence[PathNode]) -> tuple[int, JsonTree]:
+        """The next step and its item, for a path from `$`. Only the member that its first keys name is parsed.
+
+        Later paths use the whole tree, because a filter would parse their member again for each item.
+        """
+        at, document = 1, self.root
+        if self.by_text:
+            self.by_text = False
+            while at < len(steps) and steps[at].kind == "key":
+                member = document.member(str(steps[at].value))
+                if member is None:
+                    break
+                at, document = at + 1, member
+                yield_point()
+        return at, document.value
 
     def value(self, node: PathNode) -> JsonTree:
         """The single item of an expression that is neither a path nor a sign."""
         kind = node.kind
         if kind == "$":
-            return self.root
+            return self.root.value
         if kind == "@":
             return self.current
         if kind in ("string", "number"):
             constant: Any = node.value
             return constant  # type: ignore[no-any-return]
-        if kind in ("true", "false", "null"):
-            return {"true": True, "false": False, "null": None}[kind]
+        if kind in _LITERALS:
+            return _LITERALS[kind]
         if kind == "variable":
             return self.variable(str(node.value))
         if kind == "last":
@@ -136,10 +176,11 @@ class Evaluator:
         return self.truth(node) if kind in PREDICATES else self.arithmetic(node)
 
     def variable(self, name: str) -> JsonTree:
-        assert isinstance(self.variables, dict), "checked by the functions"
-        if name not in self.variables:
+        variables = self.variables.value
+        assert isinstance(variables, dict), "checked by the functions"
+        if name not in variables:
             raise QueryError(f'could not find jsonpath variable "{abridged(name)}"', "42704")
-        return self.variables[name]
+        return variables[name]
 
     def unwrapped(self, node: PathNode) -> list[JsonTree]:
         """The sequence, arrays replaced by their elements in lax mode."""
@@ -169,22 +210,34 @@ class Evaluator:
 
     # Steps ------------------------------------------------------------------------------------
 
-    def follow(self, steps: Sequence[PathNode], at: int, item: JsonTree, *, unwrap: bool) -> Iterator[JsonTree]:
-        """The items that the steps from `at` on select, starting from one item."""
-        yield_point()
-        if at == len(steps):
-            yield item
-            return
-        step = steps[at]
-        if unwrap and isinstance(item, list) and self.expects_elements(step):
-            for element in item:
-                yield from self.follow(steps, at, element, unwrap=False)
-            return
-        if step.kind == ".**":
-            yield from self.descend(steps, at, item)
-            return
-        for found in self.step(step, item):
-            yield from self.follow(steps, at + 1, found, unwrap=self.lax)
+    def follow(self, steps: Sequence[PathNode], start: int, item: JsonTree, unwrap: bool) -> Iterable[JsonTree]:
+        """The items that the steps from `start` on select, starting from one item."""
+        for at in range(start, len(steps)):
+            yield_point()
+            step = steps[at]
+            if unwrap and isinstance(item, list) and self.expects_elements(step):
+                return self.follow_each(steps, at, item, False)
+            if step.kind == "key":
+                key = str(step.value)
+                if not isinstance(item, dict) or key not in item:
+                    return self.no_member(key, item)
+                item = item[key]
+            elif step.kind == "?":
+                if not self.passes(step.parts[0], item):
+                    return []
+            elif step.kind == ".**":
+                return self.descend(steps, at, item)
+            else:
+                return self.follow_each(steps, at + 1, self.step(step, item), self.lax)
+            unwrap = self.lax
+        return [item]
+
+    def follow_each(
+        self, steps: Sequence[PathNode], start: int, items: Iterable[JsonTree], unwrap: bool
+    ) -> Iterator[JsonTree]:
+        for item in items:
+            yield_point()
+            yield from self.follow(steps, start, item, unwrap)
 
     def expects_elements(self, step: PathNode) -> bool:
         """Whether lax mode gives this step an array's elements in its place."""
@@ -195,26 +248,20 @@ class Evaluator:
 
     def step(self, step: PathNode, item: JsonTree) -> Iterator[JsonTree]:
         kind = step.kind
-        if kind == "key":
-            return self.member(str(step.value), item)
         if kind == ".*":
             return self.all_members(item)
         if kind == "[*]":
             return self.all_elements(item)
         if kind == "[]":
             return self.subscripts(step, item)
-        if kind == "?":
-            return self.filtered(step.parts[0], item)
         return self.method(step, item)
 
-    def member(self, key: str, item: JsonTree) -> Iterator[JsonTree]:
+    def no_member(self, key: str, item: JsonTree) -> list[JsonTree]:
+        if self.forgiving:
+            return []
         if isinstance(item, dict):
-            if key in item:
-                yield item[key]
-            elif not self.forgiving:
-                raise QueryError(f'JSON object does not contain key "{abridged(key)}"', _MEMBER)
-        elif not self.forgiving:
-            raise QueryError("jsonpath member accessor can only be applied to an object", _MEMBER)
+            raise QueryError(f'JSON object does not contain key "{abridged(key)}"', _MEMBER)
+        raise QueryError("jsonpath member accessor can only be applied to an object", _MEMBER)
 
     def all_members(self, item: JsonTree) -> Iterator[JsonTree]:
         if isinstance(item, dict):
@@ -258,17 +305,10 @@ class Evaluator:
             raise QueryError("jsonpath array subscript is out of integer range", _SUBSCRIPT)
         return index
 
-    def filtered(self, predicate: PathNode, item: JsonTree) -> Iterator[JsonTree]:
-        with self.at_current(item):
-            kept = self.truth(predicate)
-        if kept:
-            yield item
-
-    @contextmanager
-    def at_current(self, item: JsonTree) -> Iterator[None]:
+    def passes(self, predicate: PathNode, item: JsonTree) -> Truth:
         before, self.current = (self.current, self.base), item
         try:
-            yield
+            return self.truth(predicate)
         finally:
             self.current, self.base = before  # a path that was left at its first item has not put the base back
 
@@ -329,10 +369,10 @@ class Evaluator:
         if not isinstance(item, dict):
             raise QueryError("jsonpath item method .keyvalue() can only be applied to an object", _OBJECT)
         document, number = before = self.base
-        identity = Decimal(number * 10**10 + place_of(item, document))
+        identity = Decimal(number * 10**10 + place_of(item, document.value))
         for key, value in item.items():
             pair: JsonTree = {"id": identity, "key": key, "value": value}
-            self.base = (pair, self.pairs)
+            self.base = (Jsonb(pair), self.pairs)
             self.pairs += 1
             yield pair
             self.base = before
@@ -420,6 +460,8 @@ class Evaluator:
             assert operator in COMPARISONS, "the other predicates were handled"
             test = lambda a, b: compare_items(operator, a, b, self.context)  # noqa: E731
             right = self.unwrapped(node.parts[1])
+            if len(left) == len(right) == 1:
+                return compare_items(operator, left[0], right[0], self.context)
         return self.any_pair(test, left, right)
 
     def any_pair(
@@ -430,7 +472,7 @@ class Evaluator:
     ) -> Truth:
         """Whether any pair passes; in strict mode one that cannot be tested makes all unknown."""
         found = unknown = False
-        for a in chain.from_iterable(parts(left)):
+        for a in each(left):
             for b in right:
                 passed = test(a, b)
                 if passed is None:
@@ -470,26 +512,13 @@ def _starts_with(item: JsonTree, prefix: JsonTree) -> Truth:
 
 def compare_items(operator: str, a: JsonTree, b: JsonTree, context: EvalContext | None = None) -> Truth:
     """Compare two items. Different kinds give unknown, except that null differs from everything."""
+    if type(a) is type(b) and type(a) in _SCALARS:
+        return _HOLDS[operator](a, b)
     if type_name(a) != type_name(b):
         return operator == "!=" if a is None or b is None else None
     if isinstance(a, dict | list):
         return None
-    order: int | None
-    if a is None:
-        order = 0
-    elif isinstance(a, Moment) or isinstance(b, Moment):
+    if isinstance(a, Moment) or isinstance(b, Moment):
         order = order_of(a, b, context) if isinstance(a, Moment) and isinstance(b, Moment) else None
-        if order is None:
-            return None
-    else:
-        left: Any = a
-        right: Any = b
-        order = (left > right) - (left < right)
-    return {
-        "==": order == 0,
-        "!=": order != 0,
-        "<": order < 0,
-        ">": order > 0,
-        "<=": order <= 0,
-        ">=": order >= 0,
-    }[operator]
+        return None if order is None else _HOLDS[operator](order, 0)
+    return _HOLDS[operator](0, 0) if a is None else _HOLDS[operator](a, b)

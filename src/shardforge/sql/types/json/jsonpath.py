@@ -44,6 +44,7 @@ class JsonPath:
 
     root: PathNode
     lax: bool
+    has_keyvalue: bool
 
 
 _PRIORITY = {
@@ -172,6 +173,7 @@ class _Parser:
         self.at = 0
         self.filter_depth = 0
         self.subscript_depth = 0
+        self.has_keyvalue = False
 
     # Token helpers ----------------------------------------------------------------------------
 
@@ -217,7 +219,7 @@ class _Parser:
         root = self.disjunction()
         if self.tokens[self.at][0] != "end":
             raise self.fail()
-        return JsonPath(root, lax)
+        return JsonPath(root, lax, self.has_keyvalue)
 
     def disjunction(self) -> PathNode:
         left = self.conjunction()
@@ -421,6 +423,7 @@ class _Parser:
         if name == "datetime" and self.tokens[self.at][0] == "string":
             template = self.take()[1]
         self.expect(")")
+        self.has_keyvalue |= name == "keyvalue"
         return PathNode("method", value=(name, template))
 
     def levels(self) -> tuple[int, int]:
