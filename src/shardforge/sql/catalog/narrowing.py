@@ -1,7 +1,7 @@
 """Narrows the scan of a catalog table to the relations that a condition on one column can match.
 
 `WHERE attrelid = 16400` needs one table's columns, and not those of thousands. Rows about anything but relations, such
-as PostgreSQL's own, are made in any case, and the condition is checked afterwards: so more may be found than needed.
+as PostgreSQL's own, are searched anyway, and the condition is checked afterwards: so more may be found than needed.
 """
 
 from __future__ import annotations
@@ -28,8 +28,10 @@ def _commented(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
     return _own(snapshot, oid) or None
 
 
-def _referring(snapshot: CatalogSnapshot, oid: int) -> Iterable[int]:
+def _referring(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
     """Tables with foreign keys to one, or to one of its indexes, and itself."""
+    if not oid:  # the constraints that refer to nothing
+        return None
     own = tuple(_own(snapshot, oid))
     table = snapshot.table_by_id(own[0]) if own else None
     return own if table is None else (*own, *table.referenced_by)
@@ -78,13 +80,35 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "pg_catalog.pg_trigger": {"tgrelid": _own},
     "pg_catalog.pg_type": {"oid": _of_type},
     "pg_catalog.pg_views": {"viewname": _named},
+    "information_schema.column_privileges": _NAMED,
     "information_schema.columns": _NAMED,
     "information_schema.key_column_usage": _NAMED,
+    "information_schema.role_column_grants": _NAMED,
+    "information_schema.role_table_grants": _NAMED,
     "information_schema.table_constraints": _NAMED,
+    "information_schema.table_privileges": _NAMED,
     "information_schema.tables": _NAMED,
+    "information_schema.triggers": {"event_object_table": _named},
     "information_schema.views": _NAMED,
 }
 """The finders, by catalog table and column."""
+
+KEYS: Final = frozenset(
+    {
+        "conname",
+        "constraint_name",
+        "contypid",
+        "inhparent",
+        "objid",
+        "oid",
+        "proname",
+        "refobjid",
+        "table_name",
+        "typname",
+        "typrelid",
+    }
+)
+"""Further columns of kept rows in which few rows share a value. A join passes its values on to these too."""
 
 
 def relations_with(snapshot: CatalogSnapshot, finder: Finder, values: Iterable[Any]) -> set[int] | None:

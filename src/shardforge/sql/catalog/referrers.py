@@ -1,46 +1,40 @@
-"""An index from an oid to the relations that name it. Snapshots pass it on, so a DROP reads no other relations."""
+"""An index from an oid to the relations that name it. Snapshots pass it on, so DDL reads no other relations."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
+from shardforge.sql.catalog.parts import changed_keys
 
 
 class Referrers:
     """The ids of relations, by the oids that `named` finds in them."""
 
-    __slots__ = ("_users", "named")
+    __slots__ = ("_relations", "_users", "named")
 
     def __init__(
-        self, named: Callable[[Table | View | Sequence], set[int]], relations: Iterable[Table | View | Sequence]
+        self,
+        named: Callable[[Table | View | Sequence], set[int]],
+        relations: Mapping[int, Table | View | Sequence],
+        other: Referrers | None,
     ) -> None:
+        """`other` is the index of another snapshot. Only the relations that differ from its own are read."""
         self.named = named
-        found: dict[int, list[int]] = {}
-        for relation in relations:
+        self._relations: dict[int, Table | View | Sequence] = dict(relations)
+        self._users: dict[int, frozenset[int]] = other._users.copy() if other else {}
+        before = other._relations if other else {}
+        switched: dict[int, set[int]] = {}
+        for user in changed_keys(before, relations):
             yield_point()
-            for oid in named(relation):
-                found.setdefault(oid, []).append(relation.id)
-        self._users = {oid: frozenset(users) for oid, users in found.items()}
-
-    def copy(self) -> Referrers:
-        """An independent copy."""
-        copy = Referrers(self.named, ())
-        copy._users = self._users.copy()
-        return copy
+            old, new = (named(some[user]) if user in some else set() for some in (before, relations))
+            for oid in old ^ new:
+                switched.setdefault(oid, set()).add(user)
+        for oid, users in each(switched.items()):
+            if left := self._users.pop(oid, frozenset()) ^ users:
+                self._users[oid] = left
 
     def of(self, oid: int) -> list[int]:
         """The ids of the relations that name it, in rising order."""
         return sorted(self._users.get(oid, ()))
-
-    def add(self, relation: Table | View | Sequence) -> None:
-        """Note what a new relation names."""
-        for oid in self.named(relation):
-            self._users[oid] = self._users.get(oid, frozenset()) | {relation.id}
-
-    def remove(self, relation: Table | View | Sequence) -> None:
-        """Forget what a relation has named."""
-        for oid in self.named(relation):
-            if others := self._users.pop(oid) - {relation.id}:
-                self._users[oid] = others

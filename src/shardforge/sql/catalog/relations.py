@@ -6,7 +6,7 @@ nothing can be changed. `VirtualContext` is all that a generator may ask for.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
@@ -222,7 +222,17 @@ class VirtualContext(Protocol):
         ...
 
 
+class Wanted(NamedTuple):
+    """A condition on rows: the column at a place has one of the values, or none of them."""
+
+    place: int
+    values: frozenset[Any]
+    negated: bool = False
+
+
 Rows = Callable[[VirtualContext], Iterable[tuple[Any, ...]]]
+Find = Callable[[VirtualContext, Collection[int] | None, Sequence[Wanted]], Iterable[tuple[Any, ...]]]
+"""The rows that meet all conditions. It is told the relations that can have such rows, if they are known."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -237,6 +247,8 @@ class VirtualTable:
     kind: str = "r"
     """pg_class.relkind: 'r' table, 'v' view."""
     type_oid: int = 0
+    find: Find | None = None
+    """The search among kept rows, if the table's rows follow from the catalog alone."""
 
 
 SEQUENCE_COLUMNS: Final = (("last_value", 20), ("log_cnt", 20), ("is_called", 16))

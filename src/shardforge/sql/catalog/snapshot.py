@@ -143,25 +143,15 @@ class CatalogSnapshot:
     """The objects of one database, and all databases and roles, at one version."""
 
     __slots__ = (
-        "_by_name",
-        "_databases",
-        "_indexes",
+        *MAPS,
+        *SETS,
         "_parts",
         "_referrers",
-        "_relations",
-        "_roles",
-        "_row_types",
-        "_schema_names",
-        "_schemas",
         "base_version",
         "changes",
-        "database",
         "definitions_version",
-        "extensions",
-        "objects",
-        "routines",
+        "derived",
         "statistics",
-        "user_types",
         "version",
         "virtual",
     )
@@ -189,6 +179,8 @@ class CatalogSnapshot:
         """The session's own uncommitted changes, when this is an overlay."""
         self.statistics = DatabaseStatistics({}, {})
         self.virtual = virtual
+        self.derived: dict[object, Any] = {}
+        """Caches that all snapshots which descend from this one share. Their users check what still holds."""
         self.extensions = Extensions(extensions)
         self.routines = RoutineIndex(routines)
         self.objects = NamedObjects(objects)
@@ -241,8 +233,7 @@ class CatalogSnapshot:
         for name in self.__slots__:
             setattr(copy, name, getattr(self, name).copy() if name in MAPS else getattr(self, name))
         copy.version = next(_versions)
-        copy._parts = None
-        copy._referrers = None if self._referrers is None else self._referrers.copy()
+        copy._parts = copy._referrers = None
         return copy
 
     def _apply(self, changes: Iterable[Change]) -> None:
@@ -290,8 +281,6 @@ class CatalogSnapshot:
     def _add_relation(self, relation: StoredRelation) -> None:
         self._relations[relation.id] = relation
         self._by_name[relation.schema_id, relation.name] = relation
-        if self._referrers is not None:
-            self._referrers.add(relation)
         if isinstance(relation, Table):
             for index in relation.indexes:
                 if index.name:
@@ -306,8 +295,6 @@ class CatalogSnapshot:
         if old is None:
             return
         self._forget_name(old.schema_id, old.name, oid)
-        if self._referrers is not None:
-            self._referrers.remove(old)
         if isinstance(old, Table):
             for index in old.indexes:
                 self._indexes.pop(index.id, None)
@@ -386,7 +373,12 @@ class CatalogSnapshot:
 
     def identity_sequence(self, table_id: int, attnum: int) -> SequenceDescriptor | None:
         """The sequence of an identity column."""
-        return next((one for one in self.sequences() if one.identity and one.owned_by == (table_id, attnum)), None)
+        return next((one for one in self.parts.sequences.get((table_id, attnum), ()) if one.identity), None)
+
+    @property
+    def relations_by_id(self) -> Mapping[int, StoredRelation]:
+        """Every stored table, view and sequence, by its oid."""
+        return self._relations
 
     def relations(self) -> Iterator[StoredRelation]:
         """Every stored table, view and sequence of the database."""
@@ -412,13 +404,13 @@ class CatalogSnapshot:
     def parts(self) -> Parts:
         """The objects that live in the descriptors of relations and domains."""
         if self._parts is None:
-            self._parts = Parts(self._relations.values(), self.domains())
+            self._parts = self.derived[Parts] = Parts(self._relations, self.domains(), self.derived.get(Parts))
         return self._parts
 
     def referring(self, oid: int, named: Callable[[StoredRelation], set[int]]) -> list[StoredRelation]:
         """The relations that name an oid, the oldest first. Later snapshots take over what the first call finds out."""
         if self._referrers is None or self._referrers.named is not named:
-            self._referrers = Referrers(named, self._relations.values())
+            self._referrers = self.derived[named] = Referrers(named, self._relations, self.derived.get(named))
         return [self._relations[user] for user in self._referrers.of(oid)]
 
     def triggered(self) -> Iterator[Table | View]:

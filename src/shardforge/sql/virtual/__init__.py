@@ -1,6 +1,7 @@
 """The tables of pg_catalog and information_schema, computed when they are read.
 
-They store nothing: a function marked `@rows_of` builds a table's rows from the catalog snapshot and the node's state.
+A function marked `@rows_of` builds a table's rows from the catalog snapshot and the node's state.
+Rows that follow from the catalog alone are marked `@kept_rows_of`, and outlive DDL that does not touch them.
 To add a table, list its columns in `data/relations.tsv`, write that function in a module here, and name the module in
 `_MODULES`.
 """

@@ -8,13 +8,14 @@ column that is not in it is NULL. A relation in `EMPTY` truly has no rows here; 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from functools import cache
+from functools import cache, partial
 from importlib.resources import files
 from typing import Any, Final
 
 from shardforge.sql.catalog.descriptors import Column
-from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
+from shardforge.sql.catalog.relations import Find, Rows, VirtualContext, VirtualTable
 from shardforge.sql.stored.shown import Reader
+from shardforge.sql.virtual.kept_rows import Section, find_rows, printed
 
 INTERRUPTIBLE = False  # all sessions share its state
 
@@ -22,6 +23,7 @@ Record = dict[str, Any]
 Make = Callable[[VirtualContext], Iterable[Record]]
 
 _MAKERS: Final[dict[tuple[str, str], Make]] = {}
+_SECTIONS: Final[dict[tuple[str, str], list[tuple[Make, bool]]]] = {}
 
 EMPTY: Final = frozenset(
     {
@@ -68,6 +70,20 @@ def rows_of(name: str, schema: str = "pg_catalog") -> Callable[[Make], Make]:
     return register
 
 
+def kept_rows_of(name: str, schema: str = "pg_catalog", *, by_relation: bool = False) -> Callable[[Make], Make]:
+    """Register the function as the next section of a table whose rows are kept.
+
+    It reads only `ctx.snapshot`, and gives a text that depends on the session as `Printed`. With `by_relation` it is
+    called for each relation, with a snapshot that lists no other.
+    """
+
+    def register(make: Make) -> Make:
+        _SECTIONS.setdefault((schema, name), []).append((make, by_relation))
+        return make
+
+    return register
+
+
 def reader_of(ctx: VirtualContext) -> Reader:
     """The session, as the reader of definitions."""
     return Reader(ctx.snapshot, ctx.search_path, ctx.settings)
@@ -87,31 +103,9 @@ def _columns(text: str) -> tuple[Column, ...]:
     return tuple(columns)
 
 
-LASTING: Final = frozenset({"pg_class"})
-"""Tables whose rows follow from the catalog alone. All of them are asked for again and again between two changes."""
-LASTING_MAX: Final = 4
-
-_lasting: dict[tuple[str, int], list[tuple[Any, ...]]] = {}
-"""Cached rows by table and snapshot version. Only the latest few are kept."""
-
-
-def _generator(make: Make, columns: tuple[Column, ...], lasting: str) -> Any:
+def _generator(make: Make, columns: tuple[Column, ...]) -> Rows:
     names = [column.name for column in columns]
     schema = next((name for name in names if name in ("schemaname", "table_schema")), "")
-
-    def kept(ctx: VirtualContext) -> Iterator[tuple[Any, ...]]:
-        place = lasting, ctx.snapshot.version
-        known = _lasting.get(place)
-        if known is not None:
-            yield from known
-            return
-        made = []
-        for row in rows(ctx):
-            made.append(row)
-            yield row
-        if len(_lasting) >= LASTING_MAX:
-            del _lasting[next(iter(_lasting))]
-        _lasting[place] = made
 
     def rows(ctx: VirtualContext) -> Iterator[tuple[Any, ...]]:
         name, values = ctx.wanted or ("", frozenset())
@@ -120,9 +114,13 @@ def _generator(make: Make, columns: tuple[Column, ...], lasting: str) -> Any:
             if name and get(name) not in values:
                 continue
             if not schema or get(schema) != "pg_toast":  # whose tables are listed in pg_class alone
-                yield tuple([get(name) for name in names])
+                yield tuple(map(get, names))
 
-    return (lambda ctx: rows(ctx) if ctx.wanted else kept(ctx)) if lasting else rows
+    return rows
+
+
+def _fresh_rows(sections: list[Section], ctx: VirtualContext) -> Iterator[tuple[Any, ...]]:
+    return (printed(row, ctx) for section in sections for row in section.rows(ctx))
 
 
 def _no_rows(ctx: VirtualContext) -> Iterable[Record]:
@@ -135,20 +133,14 @@ def all_tables() -> dict[tuple[str, str], VirtualTable]:
     found = {}
     for schema, name, oid, kind, type_oid, columns_text in lines_of("relations"):
         make = _MAKERS.get((schema, name)) or (_no_rows if name in EMPTY else None)
+        if make is None and (schema, name) not in _SECTIONS:
+            continue
+        columns = _columns(columns_text)
+        find: Find | None = None
         if make is not None:
-            columns = _columns(columns_text)
-            found[schema, name] = VirtualTable(
-                int(oid),
-                schema,
-                name,
-                columns,
-                _generator(make, columns, name if name in LASTING else ""),
-                kind,
-                int(type_oid),
-            )
+            rows = _generator(make, columns)
+        else:
+            sections = [Section(_generator(one, columns), by_relation) for one, by_relation in _SECTIONS[schema, name]]
+            rows, find = partial(_fresh_rows, sections), partial(find_rows, sections)
+        found[schema, name] = VirtualTable(int(oid), schema, name, columns, rows, kind, int(type_oid), find)
     return found
-
-
-def registered() -> dict[tuple[str, str], Make]:
-    """The generators, for tests."""
-    return _MAKERS

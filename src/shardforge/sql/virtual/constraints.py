@@ -12,7 +12,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.pgdata import btree_operators
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of
 from shardforge.sql.virtual.relations import visible_indexes
 
 EQUAL: Final = 3
@@ -39,9 +39,9 @@ def _constraint(schema: int, **fields: Any) -> Record:
     }
 
 
-@rows_of("pg_constraint")
+@kept_rows_of("pg_constraint", by_relation=True)
 def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
-    """The keys, checks and foreign keys of tables, constraint triggers, and the checks of domains."""
+    """The keys, checks and foreign keys of tables, and constraint triggers."""
     for table in ctx.snapshot.tables():
         for index in visible_indexes(table):
             if index.constraint:
@@ -63,6 +63,11 @@ def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
                     condeferred=trigger.initially_deferred,
                     connoinherit=True,
                 )
+
+
+@kept_rows_of("pg_constraint")
+def domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
+    """The checks of domains."""
     for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
         for check in domain.checks:
             yield _constraint(

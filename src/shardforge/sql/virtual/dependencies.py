@@ -19,7 +19,7 @@ from shardforge.sql.catalog.typenames import relations_named, routines_named, ty
 from shardforge.sql.stored.definitions import columns_in
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.relations import (
     ACCESS_METHOD,
@@ -74,9 +74,9 @@ def _depends(
     }
 
 
-@rows_of("pg_depend")
+@kept_rows_of("pg_depend", by_relation=True)
 def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
-    """Dependencies among the objects that users make."""
+    """The dependencies of relations and of their parts."""
     for relation in ctx.snapshot.relations():
         yield _depends(CLASS, relation.id, NAMESPACE, relation.schema_id, "n")
         if isinstance(relation, Sequence) and relation.owned_by is not None:
@@ -92,14 +92,23 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
                 if own_oid(column.collation):
                     yield _depends(CLASS, relation.id, COLLATION, own_oid(column.collation), "n", sub=column.id)
             yield _depends(TYPE, relation.type_oid, CLASS, relation.id, "i")
-    for stored in ctx.snapshot.routines:
-        yield from _routine_depends(ctx, stored.routine)
     for relation, view in ctx.snapshot.queries():
         rule = rewrite_oid(relation.id)
         yield _depends(REWRITE, rule, CLASS, relation.id, "i")
         yield from _query_depends(ctx, REWRITE, rule, view)
         for key in meaning(ctx, relation.id, view).keys:
             yield _depends(REWRITE, rule, CONSTRAINT, key, "n")
+        if view.extension and (extension := ctx.snapshot.extensions.named(view.extension)) is not None:
+            yield _depends(CLASS, view.id, EXTENSION, extension.id, "e")
+    yield from _rule_depends(ctx)
+    yield from _trigger_depends(ctx)
+
+
+@kept_rows_of("pg_depend")
+def other_depends(ctx: VirtualContext) -> Iterator[Record]:
+    """The dependencies of routines, extensions, types and the other named objects."""
+    for stored in ctx.snapshot.routines:
+        yield from _routine_depends(ctx, stored.routine)
     for named in ctx.snapshot.objects:
         if named.schema_id:
             yield _depends(TABLES[type(named)], named.id, NAMESPACE, named.schema_id, "n")
@@ -110,8 +119,6 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
                 yield from _calls(ctx, EXTENDED_STATISTICS, named.id, text)
         for used in dictionaries_of(named) if isinstance(named, SearchConfiguration) else ():
             yield _depends(SEARCH_CONFIGURATION, named.id, SEARCH_DICTIONARY, used, "n")
-    yield from _rule_depends(ctx)
-    yield from _trigger_depends(ctx)
     yield from _extension_depends(ctx)
     yield from _type_depends(ctx)
 
@@ -199,9 +206,6 @@ def _extension_depends(ctx: VirtualContext) -> Iterator[Record]:
         for domain in ctx.snapshot.domains():
             if domain.extension == extension.name:
                 yield _depends(TYPE, domain.id, EXTENSION, extension.id, "e")
-        for view in ctx.snapshot.views():
-            if view.extension == extension.name:
-                yield _depends(CLASS, view.id, EXTENSION, extension.id, "e")
 
 
 def _members(extension: Extension) -> Iterator[Record]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 
 
@@ -22,7 +21,3 @@ class FewRelations(CatalogSnapshot):
     def relations(self) -> Iterator[StoredRelation]:
         """The listed relations."""
         return iter(self._listed)
-
-    def sequences(self) -> Iterator[SequenceDescriptor]:
-        """Every sequence: a column's may tell more of the column."""
-        return (r for r in self._relations.values() if isinstance(r, SequenceDescriptor))

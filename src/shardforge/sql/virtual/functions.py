@@ -15,7 +15,7 @@ from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
 from shardforge.sql.stored.routines import standard_body
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
 from shardforge.sql.virtual.indexes import vector
 
 LANGUAGES: Final = (
@@ -69,7 +69,7 @@ def _proc(p: pgdata.ProcRow, languages: dict[str, int]) -> Record:
     }
 
 
-@rows_of("pg_proc")
+@kept_rows_of("pg_proc")
 def pg_proc(ctx: VirtualContext) -> Iterator[Record]:
     """PostgreSQL's functions: what exists there; one that is not implemented says so when it is called."""
     yield from _procs()
@@ -78,6 +78,11 @@ def pg_proc(ctx: VirtualContext) -> Iterator[Record]:
     for extension in ctx.snapshot.extensions:
         for record in _procs_of(extension.name):
             yield {**record, "pronamespace": extension.schema_id, "proowner": extension.owner}
+
+
+@kept_rows_of("pg_proc")
+def user_procs(ctx: VirtualContext) -> Iterator[Record]:
+    """The routines that users have made."""
     languages = {name: oid for oid, name, *_ in LANGUAGES}
     for routine, _ in ctx.snapshot.routines:
         given = inputs(routine)

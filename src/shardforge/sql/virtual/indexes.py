@@ -13,7 +13,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, lines_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, lines_of, rows_of
 from shardforge.sql.virtual.relations import visible_indexes
 
 METHODS: Final = (
@@ -32,7 +32,7 @@ def vector(values: list[int]) -> Array:
     return Array(tuple(values), (len(values),), (0,))
 
 
-@rows_of("pg_index")
+@kept_rows_of("pg_index", by_relation=True)
 def pg_index(ctx: VirtualContext) -> Iterator[Record]:
     """Every index, with its columns and options."""
     for table in ctx.snapshot.tables():
@@ -92,7 +92,7 @@ def pg_am(ctx: VirtualContext) -> Iterator[Record]:
         yield {"oid": oid, "amname": name, "amhandler": handler, "amtype": kind}
 
 
-@rows_of("pg_opclass")
+@kept_rows_of("pg_opclass")
 def pg_opclass(ctx: VirtualContext) -> Iterator[Record]:
     """Operator classes."""
     for row in pgdata.opclasses():

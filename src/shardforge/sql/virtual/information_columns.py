@@ -12,29 +12,35 @@ from shardforge.sql.bind.dml.view_columns import writable_events
 from shardforge.sql.catalog.descriptors import Column, Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.stored.definitions import Definitions, columns_in
-from shardforge.sql.virtual.base import Record, all_tables, reader_of, rows_of
+from shardforge.sql.stored.shown import Reader
+from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, rows_of
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
 from shardforge.sql.virtual.information_types import collation_facts, facts_below, type_facts
+from shardforge.sql.virtual.kept_rows import Printed
 from shardforge.sql.virtual.listings import schema_name
 
 
-@rows_of("columns", INFORMATION)
+@kept_rows_of("columns", INFORMATION)
 def columns(ctx: VirtualContext) -> Iterator[Record]:
-    """Columns of tables and views, the catalog's included."""
-    owned = {s.owned_by: s for s in ctx.snapshot.sequences() if s.identity}
-    definitions = Definitions(reader_of(ctx))
+    """The columns of the catalog's own tables and views."""
     database = ctx.snapshot.database.name
     for (schema, name), virtual in all_tables().items():
         for column in virtual.columns:
-            yield _column(ctx, database, schema, name, virtual, column, None, definitions)
+            yield _column(ctx, database, schema, name, virtual, column, None)
+
+
+@kept_rows_of("columns", INFORMATION, by_relation=True)
+def user_columns(ctx: VirtualContext) -> Iterator[Record]:
+    """The columns of the tables and views that users have made."""
+    database = ctx.snapshot.database.name
     for relation in ctx.snapshot.relations():
         if not isinstance(relation, (Table, View)) or (isinstance(relation, Table) and relation.query is not None):
             continue
         schema = schema_name(ctx, relation.schema_id)
         for column in relation.columns:
             if not column.dropped and not column.hidden:
-                sequence = owned.get((relation.id, column.id))
-                record = _column(ctx, database, schema, relation.name, relation, column, sequence, definitions)
+                sequence = ctx.snapshot.identity_sequence(relation.id, column.id) if column.identity else None
+                record = _column(ctx, database, schema, relation.name, relation, column, sequence)
                 if {"u", "d"} <= writable_events(ctx.snapshot, relation, [column.name]):
                     record["is_updatable"] = "YES"
                 yield record
@@ -48,7 +54,6 @@ def _column(
     relation: Table | View | VirtualTable,
     column: Column,
     sequence: Sequence | None,
-    definitions: Definitions,
 ) -> Record:
     is_table = isinstance(relation, Table)
     record: Record = {
@@ -67,7 +72,7 @@ def _column(
         "is_updatable": yes_no(is_table),
     }
     if isinstance(relation, Table):
-        record.update(_expressions(relation, column, definitions))
+        record.update(_expressions(relation, column))
     if sequence is not None:
         record.update(_identity(column, sequence))
     return record
@@ -89,12 +94,16 @@ def _type_of(ctx: VirtualContext, column: Column) -> Record:
     }
 
 
-def _expressions(table: Table, column: Column, definitions: Definitions) -> dict[str, Any]:
+def _expressions(table: Table, column: Column) -> dict[str, Any]:
     if column.generated is not None:
-        return {"generation_expression": definitions.expression(table, column.generated)}
+        return {"generation_expression": Printed(_expression, table, column.generated)}
     if column.default is not None:
-        return {"column_default": definitions.expression(table, column.default)}
+        return {"column_default": Printed(_expression, table, column.default)}
     return {}
+
+
+def _expression(reader: Reader, table: Table, text: str) -> str:
+    return Definitions(reader).expression(table, text)
 
 
 def _identity(column: Column, sequence: Sequence) -> dict[str, Any]:

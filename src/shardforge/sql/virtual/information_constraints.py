@@ -12,9 +12,11 @@ from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.definitions import Definitions, columns_of_check
-from shardforge.sql.virtual.base import Record, reader_of, rows_of
+from shardforge.sql.stored.shown import Reader
+from shardforge.sql.virtual.base import Record, kept_rows_of
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
+from shardforge.sql.virtual.kept_rows import Printed
 from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.relations import visible_indexes
 
@@ -40,7 +42,7 @@ def _not_null(table: Table) -> Iterator[tuple[str, Column]]:
             yield f"{table.schema_id}_{table.id}_{column.id}_not_null", column
 
 
-@rows_of("table_constraints", INFORMATION)
+@kept_rows_of("table_constraints", INFORMATION, by_relation=True)
 def table_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """Every constraint of every table."""
     for table in ctx.snapshot.tables():
@@ -77,7 +79,7 @@ def table_constraints(ctx: VirtualContext) -> Iterator[Record]:
             yield {**common, "constraint_name": name, "constraint_type": "CHECK"}
 
 
-@rows_of("key_column_usage", INFORMATION)
+@kept_rows_of("key_column_usage", INFORMATION, by_relation=True)
 def key_column_usage(ctx: VirtualContext) -> Iterator[Record]:
     """Columns of primary keys, unique constraints and foreign keys, in order."""
     for table in ctx.snapshot.tables():
@@ -107,7 +109,7 @@ def key_column_usage(ctx: VirtualContext) -> Iterator[Record]:
                 }
 
 
-@rows_of("referential_constraints", INFORMATION)
+@kept_rows_of("referential_constraints", INFORMATION, by_relation=True)
 def referential_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """Foreign keys."""
     for table in ctx.snapshot.tables():
@@ -130,25 +132,33 @@ def referential_constraints(ctx: VirtualContext) -> Iterator[Record]:
             }
 
 
-@rows_of("check_constraints", INFORMATION)
+@kept_rows_of("check_constraints", INFORMATION, by_relation=True)
 def check_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """CHECK constraints, and NOT NULL in their form."""
-    definitions = Definitions(reader_of(ctx))
     for table in ctx.snapshot.tables():
         place = _place(ctx, table, "constraint")
         for check in table.checks:
-            clause = f"({definitions.expression(table, check.expression)})"
+            clause = Printed(_clause, table, check.expression)
             yield {**place, "constraint_name": check.name, "check_clause": clause}
         for name, column in _not_null(table):
             yield {**place, "constraint_name": name, "check_clause": f"{column.name} IS NOT NULL"}
+
+
+@kept_rows_of("check_constraints", INFORMATION)
+def domain_checks(ctx: VirtualContext) -> Iterator[Record]:
+    """The checks of domains."""
     for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
         for check in domain.checks:
             yield {
                 "constraint_catalog": ctx.snapshot.database.name,
                 "constraint_schema": schema_name(ctx, domain.schema_id),
                 "constraint_name": check.name,
-                "check_clause": f"({reader_of(ctx).visible(check.expression)})",
+                "check_clause": Printed(_clause, None, check.expression),
             }
+
+
+def _clause(reader: Reader, table: Table | None, text: str) -> str:
+    return f"({reader.visible(text) if table is None else Definitions(reader).expression(table, text)})"
 
 
 def _usages(ctx: VirtualContext) -> Iterator[tuple[Table, str, Table, tuple[int, ...]]]:
@@ -165,7 +175,7 @@ def _usages(ctx: VirtualContext) -> Iterator[tuple[Table, str, Table, tuple[int,
                 yield table, key.name, target, key.target_columns
 
 
-@rows_of("constraint_column_usage", INFORMATION)
+@kept_rows_of("constraint_column_usage", INFORMATION, by_relation=True)
 def constraint_column_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The columns that constraints are about."""
     for owner, name, table, ids in _usages(ctx):
@@ -180,7 +190,7 @@ def constraint_column_usage(ctx: VirtualContext) -> Iterator[Record]:
             }
 
 
-@rows_of("constraint_table_usage", INFORMATION)
+@kept_rows_of("constraint_table_usage", INFORMATION, by_relation=True)
 def constraint_table_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The tables that keys are about."""
     for owner, name, table, _ in _usages(ctx):

@@ -15,7 +15,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.roles import DATABASE_OWNER
 from shardforge.sql.stored.printer import Style, view_text
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.virtual.base import Record, all_tables, reader_of, rows_of
+from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, reader_of, rows_of
 from shardforge.sql.virtual.listings import owner_name, schema_name
 
 INFORMATION: Final = "information_schema"
@@ -44,9 +44,9 @@ def schemata(ctx: VirtualContext) -> Iterator[Record]:
         }
 
 
-@rows_of("tables", INFORMATION)
+@kept_rows_of("tables", INFORMATION)
 def tables(ctx: VirtualContext) -> Iterator[Record]:
-    """Tables and views, the catalog's included."""
+    """The catalog's own tables and views."""
     database = ctx.snapshot.database.name
     for (schema, name), virtual in all_tables().items():
         yield {
@@ -57,6 +57,12 @@ def tables(ctx: VirtualContext) -> Iterator[Record]:
             "is_insertable_into": "NO",
             "is_typed": "NO",
         }
+
+
+@kept_rows_of("tables", INFORMATION, by_relation=True)
+def user_tables(ctx: VirtualContext) -> Iterator[Record]:
+    """The tables and views that users have made."""
+    database = ctx.snapshot.database.name
     for relation in ctx.snapshot.relations():
         if isinstance(relation, View) or (isinstance(relation, Table) and relation.query is None):
             temporary = bool(relation.temporary_session)

@@ -10,7 +10,7 @@ from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import HASH, PartitionColumn
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.stored.definitions import collation_below
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
 from shardforge.sql.virtual.indexes import vector
 
 
@@ -48,7 +48,7 @@ def _default(ctx: VirtualContext, table: Table) -> int:
     return next((part.id for part in found if part is not None and part.bound and part.bound.default), 0)
 
 
-@rows_of("pg_inherits")
+@kept_rows_of("pg_inherits", by_relation=True)
 def pg_inherits(ctx: VirtualContext) -> Iterator[Record]:
     """Partitions and their indexes, each with what it is a part of; tables and those that they inherit from."""
     for table in ctx.snapshot.tables():

@@ -32,7 +32,7 @@ from shardforge.sql.stored.chosen_names import column_labels
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.registry import find_type
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, all_tables, lines_of, rows_of
+from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, lines_of, rows_of
 
 CLASS: Final = 1259
 LARGE_OBJECT: Final = 2613
@@ -154,10 +154,15 @@ def persistence(relation: Any) -> str:
     return "t" if relation.temporary_session else "p" if isinstance(relation, View) or not relation.unlogged else "u"
 
 
-@rows_of("pg_class")
+@kept_rows_of("pg_class")
 def pg_class(ctx: VirtualContext) -> Iterator[Record]:
-    """Tables, indexes, sequences, views, and the catalog itself."""
+    """The catalog's own tables."""
     yield from _system_classes()
+
+
+@kept_rows_of("pg_class")
+def composite_classes(ctx: VirtualContext) -> Iterator[Record]:
+    """Composite types."""
     for composite in ctx.snapshot.user_types.composites():
         yield _class(
             oid=composite.id,
@@ -170,6 +175,11 @@ def pg_class(ctx: VirtualContext) -> Iterator[Record]:
             relfilenode=0,
             reltuples=0.0,
         )
+
+
+@kept_rows_of("pg_class", by_relation=True)
+def relation_classes(ctx: VirtualContext) -> Iterator[Record]:
+    """Tables, indexes, sequences and views."""
     for relation in ctx.snapshot.relations():
         common = {
             "oid": relation.id,
@@ -341,12 +351,22 @@ _SYSTEM_COLUMNS: Final = (
 )
 
 
-@rows_of("pg_attribute")
+@kept_rows_of("pg_attribute")
 def pg_attribute(ctx: VirtualContext) -> Iterator[Record]:
-    """Columns of every relation; system columns (negative attnum) of tables."""
+    """The columns of the catalog's own tables."""
     yield from _system_attributes()
+
+
+@kept_rows_of("pg_attribute")
+def composite_attributes(ctx: VirtualContext) -> Iterator[Record]:
+    """The attributes of composite types."""
     for composite in ctx.snapshot.user_types.composites():
         yield from (_column(ctx.snapshot, composite, column) for column in composite.columns)
+
+
+@kept_rows_of("pg_attribute", by_relation=True)
+def relation_attributes(ctx: VirtualContext) -> Iterator[Record]:
+    """Columns of every relation; system columns (negative attnum) of tables."""
     for relation in ctx.snapshot.relations():
         if isinstance(relation, Sequence):
             for number, (name, type_oid) in enumerate(SEQUENCE_COLUMNS, start=1):
@@ -375,7 +395,7 @@ def _index_attributes(snapshot: CatalogSnapshot, table: Table, index: Index) -> 
         yield _attribute(index.id, number, column.name, column.type_oid, atttypmod=column.typmod)
 
 
-@rows_of("pg_attrdef")
+@kept_rows_of("pg_attrdef", by_relation=True)
 def pg_attrdef(ctx: VirtualContext) -> Iterator[Record]:
     """Defaults and generation expressions; adbin is the stored text, which pg_get_expr reads."""
     relations: Iterable[Table | View] = chain(ctx.snapshot.tables(), ctx.snapshot.views())
@@ -391,7 +411,7 @@ def pg_attrdef(ctx: VirtualContext) -> Iterator[Record]:
                 }
 
 
-@rows_of("pg_sequence")
+@kept_rows_of("pg_sequence", by_relation=True)
 def pg_sequence(ctx: VirtualContext) -> Iterator[Record]:
     """Definitions of sequences."""
     for s in ctx.snapshot.relations():
@@ -480,11 +500,16 @@ def system_descriptions() -> dict[tuple[int, int], str]:
     return {(int(f[1]), int(f[0])): f[2] for f in lines_of("pg_description")}
 
 
-@rows_of("pg_description")
+@kept_rows_of("pg_description")
 def pg_description(ctx: VirtualContext) -> Iterator[Record]:
-    """Comments of relations, columns, constraints, indexes and schemas; PostgreSQL's of its own objects."""
+    """PostgreSQL's descriptions of its own objects."""
     for (classoid, objoid), text in system_descriptions().items():
         yield from _described(objoid, classoid, text)
+
+
+@kept_rows_of("pg_description", by_relation=True)
+def relation_comments(ctx: VirtualContext) -> Iterator[Record]:
+    """The comments of relations and of their parts."""
     for relation in ctx.snapshot.relations():
         yield from _described(relation.id, CLASS, relation.comment)
         if isinstance(relation, (Table, View)):
@@ -508,10 +533,13 @@ def pg_description(ctx: VirtualContext) -> Iterator[Record]:
     for owner in ctx.snapshot.triggered():
         for trigger in owner.triggers:
             yield from _described(trigger.oid, TRIGGER, trigger.comment)
+
+
+@kept_rows_of("pg_description")
+def other_comments(ctx: VirtualContext) -> Iterator[Record]:
+    """The comments of routines, types and the other named objects."""
     for stored in ctx.snapshot.routines:
         yield from _described(stored.routine.id, PROC, stored.routine.comment)
-    for schema in ctx.snapshot.schemas():
-        yield from _described(schema.id, NAMESPACE, schema.comment)
     for known in ctx.snapshot.types():
         yield from _described(known.id, TYPE, known.comment)
     for extension in ctx.snapshot.extensions:
@@ -521,6 +549,13 @@ def pg_description(ctx: VirtualContext) -> Iterator[Record]:
     for domain in ctx.snapshot.domains():
         for oid, text in domain.constraint_comments.items():
             yield from _described(oid, CONSTRAINT, text)
+
+
+@kept_rows_of("pg_description")
+def schema_comments(ctx: VirtualContext) -> Iterator[Record]:
+    """The comments of schemas."""
+    for schema in ctx.snapshot.schemas():
+        yield from _described(schema.id, NAMESPACE, schema.comment)
 
 
 @rows_of("pg_shdescription")

@@ -11,7 +11,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.trigger_functions import function_for
 from shardforge.sql.catalog.typenames import extension_name, routine_name
 from shardforge.sql.stored.triggers import type_bits
-from shardforge.sql.virtual.base import Record, reader_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, reader_of, rows_of
 from shardforge.sql.virtual.indexes import vector
 from shardforge.sql.virtual.listings import schema_name
 
@@ -19,7 +19,7 @@ _EVENTS = {"i": "INSERT", "d": "DELETE", "u": "UPDATE"}
 _TIMINGS = {"a": "AFTER", "b": "BEFORE", "i": "INSTEAD OF"}
 
 
-@rows_of("pg_trigger")
+@kept_rows_of("pg_trigger", by_relation=True)
 def pg_trigger(ctx: VirtualContext) -> Iterator[Record]:
     """Triggers; foreign keys do without."""
     for table in ctx.snapshot.triggered():

@@ -17,9 +17,11 @@ from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
+from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.sql.virtual.base import Record, reader_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.kept_rows import Printed
 from shardforge.storedtypes import is_composite, multirange_of
 
 _RANGES: Final = (
@@ -195,7 +197,7 @@ def _domain_type(ctx: VirtualContext, domain: Domain) -> Iterator[Record]:
         "typbasetype": domain.parent or domain.type_oid,
         "typtypmod": -1 if domain.parent else domain.typmod,
         "typdefaultbin": domain.default,
-        "typdefault": None if domain.default is None else reader_of(ctx).visible(domain.default),
+        "typdefault": None if domain.default is None else Printed(Reader.visible, domain.default),
     }
     yield {**common, **_array_over(ctx, domain), "typalign": "d" if below["typalign"] == "d" else "i"}
 
@@ -249,7 +251,7 @@ def _array_over(ctx: VirtualContext, element: UserType, oid: int = 0, name: str 
     }
 
 
-@rows_of("pg_enum")
+@kept_rows_of("pg_enum")
 def pg_enum(ctx: VirtualContext) -> Iterator[Record]:
     """Labels in order. Where a float4 cannot tell their values apart, their order is their number in the row."""
     for enum in ctx.snapshot.enums():
@@ -270,17 +272,27 @@ def _float4(value: float) -> float:
     return rounded
 
 
-@rows_of("pg_type")
+@kept_rows_of("pg_type")
 def pg_type(ctx: VirtualContext) -> Iterator[Record]:
-    """PostgreSQL's types, those of rows of tables and views, and those that users made, each with its array type."""
+    """The types of PostgreSQL and of extensions."""
     yield from _system_types()
     for extension in ctx.snapshot.extensions:
         for row in _extension_types(extension.name):
             yield {**row, "typnamespace": extension.schema_id, "typowner": extension.owner}
+
+
+@kept_rows_of("pg_type", by_relation=True)
+def row_types(ctx: VirtualContext) -> Iterator[Record]:
+    """The row types of tables and views, each with its array type."""
     for relation in ctx.snapshot.relations():
         if isinstance(relation, (Table, View)) and relation.type_oid:
             yield _row_type(relation, array=False)
             yield _row_type(relation, array=True)
+
+
+@kept_rows_of("pg_type")
+def user_types(ctx: VirtualContext) -> Iterator[Record]:
+    """The types that users have made, each with its array type."""
     for enum in ctx.snapshot.enums():
         yield from _enum_type(ctx, enum)
     for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
@@ -319,7 +331,7 @@ def pg_range(ctx: VirtualContext) -> Iterator[Record]:
         }
 
 
-@rows_of("pg_collation")
+@kept_rows_of("pg_collation")
 def pg_collation(ctx: VirtualContext) -> Iterator[Record]:
     """Collations."""
     for found in objects(ctx.snapshot, Collation):

@@ -1,0 +1,95 @@
+"""Notes what the maker of some rows reads of the catalog, so that the rows last until an answer changes.
+
+Reads are noted at the snapshot's attributes, below all its methods. So a maker declares nothing, and cannot forget to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from operator import attrgetter
+from typing import Any, Final, TypeAlias, cast
+
+from shardforge.sql.catalog.parts import Parts
+from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.statistics import DatabaseStatistics
+
+WHOLE: Final = object()
+"""The key of a read that took an attribute as a whole."""
+
+Reads: TypeAlias = dict[tuple[str, Any], object]
+"""The answers, by the dotted name of a snapshot's attribute and a key in it. None: it had no such entry."""
+
+
+def still_hold(reads: Reads, snapshot: CatalogSnapshot) -> bool:
+    """Whether a snapshot gives the same answers. Descriptors are immutable, so identities are compared."""
+    for (path, key), answer in reads.items():
+        source = attrgetter(path)(snapshot)
+        if (source if key is WHOLE else source.get(key)) is not answer:
+            return False
+    return True
+
+
+class _NotingMap(Mapping[Any, Any]):
+    __slots__ = ("_map", "_path", "_reads")
+
+    def __init__(self, snapshot: CatalogSnapshot, path: str, reads: Reads) -> None:
+        self._map: Mapping[Any, Any] = attrgetter(path)(snapshot)
+        self._path = path
+        self._reads = reads
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        found = self._reads[self._path, key] = self._map.get(key)
+        return default if found is None else found
+
+    def __getitem__(self, key: Any) -> Any:
+        self.get(key)
+        return self._map[key]
+
+    def __iter__(self) -> Iterator[Any]:
+        self._reads[self._path, WHOLE] = self._map
+        return iter(self._map)
+
+    def __len__(self) -> int:
+        self._reads[self._path, WHOLE] = self._map
+        return len(self._map)
+
+
+class _NotingParts:
+    def __init__(self, snapshot: CatalogSnapshot, reads: Reads) -> None:
+        self._snapshot = snapshot
+        self._reads = reads
+
+    def __getattr__(self, name: str) -> _NotingMap:
+        return _NotingMap(self._snapshot, f"parts.{name}", self._reads)
+
+
+class NotingSnapshot(CatalogSnapshot):
+    """Answers as its snapshot does, and collects the `reads`. If it is given a relation, it lists no other."""
+
+    __slots__ = ("_listed", "_snapshot", "reads")
+
+    def __init__(self, snapshot: CatalogSnapshot, listed: StoredRelation | None) -> None:
+        self._snapshot = snapshot
+        self._listed = listed
+        self.reads: Reads = {}
+
+    def __getattr__(self, name: str) -> Any:
+        """Fill one of the inherited slots when it is first read."""
+        found: Any
+        if name in MAPS:
+            found = _NotingMap(self._snapshot, name, self.reads)
+        elif name == "statistics":
+            found = DatabaseStatistics(_NotingMap(self._snapshot, "statistics._tables", self.reads), {})
+        else:
+            found = self.reads[name, WHOLE] = getattr(self._snapshot, name)
+        setattr(self, name, found)
+        return found
+
+    @property
+    def parts(self) -> Parts:
+        """The snapshot's parts, whose reads are noted too."""
+        return cast("Parts", _NotingParts(self._snapshot, self.reads))
+
+    def relations(self) -> Iterator[StoredRelation]:
+        """The listed relation, or else all of them."""
+        return super().relations() if self._listed is None else iter((self._listed,))
