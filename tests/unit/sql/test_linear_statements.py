@@ -149,3 +149,18 @@ async def test_an_array_parameter_is_cast_once_for_all_rows() -> None:
         await session.finish_implicit()
     assert found == [100, 200, 0]
     assert long - short < 100 * 20, (short, long)
+
+
+async def test_changing_columns_reads_no_unrelated_tables() -> None:
+    migration = (
+        "BEGIN; COMMENT ON TABLE t0 IS 'first'; ALTER TABLE t0 ADD a int DEFAULT 1; ALTER TABLE t0 RENAME a TO b;"
+        "ALTER TABLE t0 ALTER b TYPE bigint; ALTER TABLE t0 DROP b; ROLLBACK"
+    )
+    async with running_node() as node:
+        session = session_of(node)
+        counts = []
+        for numbers in (range(10), range(10, 100)):
+            await run_script(session, ";".join(f"CREATE TABLE t{n} (id serial PRIMARY KEY)" for n in numbers))
+            await run_script(session, migration)
+            counts.append(await calls(run_script(session, migration), "shardforge.sql.ddl"))
+        assert counts[1] < counts[0] + 90, counts

@@ -524,7 +524,7 @@ class Dependents:
                 self._add(relation, because)
         self._bodies(table.id, because, lambda uses: (table.id, column.id) in uses.columns)
         self._policies_on(table.id, because, lambda query: (table.id, column.id) in query.depends_on_columns)
-        for other in sorted(self._catalog.tables(), key=lambda t: t.id):
+        for other in self._mentions.tables((table.id,)):
             for key in other.foreign_keys:
                 if key.target == table.id and column.id in key.target_columns:
                     if any((other.id, own) in self._plan.columns for own in key.columns):
@@ -540,7 +540,7 @@ class Dependents:
     def of_unique(self, table: Table, columns: tuple[int, ...], because: str) -> None:
         """Add the foreign keys that need a unique index over these columns."""
         wanted = sorted(columns)
-        for other in sorted(self._catalog.tables(), key=lambda t: t.id):
+        for other in self._mentions.tables((table.id,)):
             for key in other.foreign_keys:
                 if key.target == table.id and sorted(key.target_columns) == wanted:
                     self._foreign_key(other, key, because)

@@ -19,6 +19,7 @@ from shardforge.sql.catalog.descriptors import (
     Domain,
     Policy,
     Routine,
+    RowType,
     Sequence,
     Table,
     View,
@@ -34,7 +35,9 @@ from shardforge.sql.catalog.typenames import (
     types_below,
     types_of,
 )
+from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.stored.rules import ruled
+from shardforge.storedtypes import ROW_OIDS
 
 T = TypeVar("T")
 _ID = attrgetter("id")
@@ -60,9 +63,18 @@ class Mentions:
         """Tables and views, by the types, routines, collations and objects of text search in their definitions."""
         return _by(_in_relation, self._relations)
 
+    def users(self, oids: Iterable[int]) -> list[Table | View]:
+        """The tables and views that name one of the oids, in any of the ways of `_of_tables`."""
+        found = {one.id: one for oid in oids for one in self._catalog.referring(oid, _of_tables)}
+        return sorted((one for one in found.values() if not isinstance(one, Sequence)), key=_ID)
+
+    def tables(self, oids: Iterable[int]) -> list[Table]:
+        """The tables among the `users`."""
+        return [one for one in self.users(oids) if isinstance(one, Table)]
+
     def row_users(self, type_oid: int) -> list[Table | View]:
         """The tables and views that use the row type of a table or view."""
-        return [one for one in self._catalog.referring(type_oid, _of_tables) if not isinstance(one, Sequence)]
+        return [one for one in self.users((type_oid,)) if type_oid in row_types_of(one)]
 
     def sequences(self, table_id: int) -> list[Sequence]:
         """The sequences that a table owns."""
@@ -131,11 +143,27 @@ def _by(named: Callable[[T], Iterable[int]], items: Iterable[T]) -> dict[int, li
 
 
 def _of_tables(relation: StoredRelation) -> set[int]:
-    """The references that every DROP TABLE needs: the owner of a sequence, row types, and the relations in defaults."""
+    """The references that DROP TABLE and changes of columns need.
+
+    They are the owner of a sequence, row types, the types of fields and of index keys, the relations in defaults and
+    rules, and the targets of foreign keys.
+    """
     if isinstance(relation, Sequence):
         return set((relation.owned_by or ())[:1])
     defaults = (relations_named(column.default) for column in relation.columns if column.default)
-    return row_types_of(relation).union(*defaults)
+    found = row_types_of(relation).union(field_types(relation), *defaults)
+    found.update(oid for rule in relation.rules for oid in (relation.id, *rule.depends_on))
+    if isinstance(relation, Table):
+        found.update(key.target for key in relation.foreign_keys)
+        keys = (part.type_oid for index in relation.indexes for part in index.columns)
+        found.update(base_of(oid) for oid in keys if oid >= ROW_OIDS.start)
+    return found
+
+
+def field_types(row: RowType) -> set[int]:
+    """The types of users that the fields of a row type have."""
+    oids = (oid for column in row.columns if not column.dropped for oid in (column.type_oid, column.domain))
+    return {base_of(oid) for oid in oids if oid >= ROW_OIDS.start}
 
 
 def _in_relation(relation: Table | View) -> set[int]:

@@ -24,6 +24,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import Evaluate
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.indexes.statistics import statistics_of
 from shardforge.sql.ddl.tables.table_texts import retexted
 from shardforge.sql.ddl.types import require_storable
@@ -88,7 +89,7 @@ def refuse_stored(ddl: Ddl, found: RowType) -> None:
     """0A000 when a table has values of the type."""
     using = _using(ddl, found)
     what = "it" if isinstance(found, CompositeType) else "its row type"
-    for table in ddl.catalog.tables():
+    for table in Mentions(ddl.catalog).tables(using):
         used = [f"{table.name}.{column.name}" for column in _columns(table, using)]
         used += [f"{index.name}.row" for index in table.indexes if _has_key_of(index, using)]
         if used:
@@ -115,7 +116,8 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
     """
     using = _using(ddl, found)
     types = types_of if isinstance(found, CompositeType) else row_types_of
-    users = [table for table in ddl.catalog.tables() if table.id != found.id and types(table) & using]
+    candidates = ddl.catalog.tables() if isinstance(found, CompositeType) else Mentions(ddl.catalog).tables(using)
+    users = [table for table in candidates if table.id != found.id and types(table) & using]
     attributes = _Attributes(found, columns)
     tables = [await ddl.lock_exclusively(table) for table in sorted(users, key=lambda table: table.id)]
     for what in _unchangeable(ddl, found, using, tables):

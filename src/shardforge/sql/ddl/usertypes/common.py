@@ -17,7 +17,6 @@ from shardforge.sql.catalog.descriptors import (
     Domain,
     Enum,
     RangeType,
-    RowType,
     Schema,
     UserType,
 )
@@ -25,11 +24,10 @@ from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import visible_types
-from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.reverse_index import Mentions, field_types
 from shardforge.sql.ddl.names import schema_or_temporary, split_name, strings
 from shardforge.sql.types.registry import type_by_oid, type_named
-from shardforge.storedtypes import ROW_OIDS
 
 Kind = TypeVar("Kind", Enum, Domain, RangeType, CompositeType)
 
@@ -169,17 +167,14 @@ def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> Use
 def composites_over(ddl: Ddl, types: set[int]) -> set[int]:
     """The composite types and row types of tables and views that have a field of one of these types, at any depth."""
     found: set[int] = set()
-    rows: list[RowType] = [*ddl.catalog.user_types.composites(), *ddl.catalog.tables(), *ddl.catalog.views()]
-    others = {row.type_oid: below for row in rows if (below := _field_types(row))}
-    while more := [oid for oid, below in others.items() if oid not in found and below & (types | found)]:
-        found.update(more)
+    composites = [(row.type_oid, field_types(row)) for row in ddl.catalog.user_types.composites()]
+    mentions = Mentions(ddl.catalog)
+    while types:
+        more = {oid for oid, below in composites if below & types}
+        more.update(row.type_oid for row in mentions.users(types) if field_types(row) & types)
+        types = more - found
+        found |= more
     return found
-
-
-def _field_types(row: RowType) -> set[int]:
-    """The types of users that the fields of a row type have."""
-    oids = (oid for column in row.columns if not column.dropped for oid in (column.type_oid, column.domain))
-    return {base_of(oid) for oid in oids if oid >= ROW_OIDS.start}
 
 
 def refuse_viewed(ddl: Ddl, found: UserType, word: str, what: str) -> None:

@@ -22,6 +22,7 @@ from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.names import checked_name, find, missing, split_name, strings, system_catalog
 from shardforge.sql.ddl.views.query import NameResolver
 from shardforge.sql.ddl.views.query_uses import routines_used, types_used
@@ -368,7 +369,7 @@ class RenamedRules:
     async def of(cls, ddl: Ddl, relations: set[int], columns: Sequence[str] | None) -> RenamedRules:
         """Lock whatever has such rules. `columns`: rules that do not have these words stay as they are."""
         found: list[tuple[int, Rule, _Learned | None, list[_Learned]]] = []
-        for relation in [one for one in ddl.catalog.relations() if isinstance(one, Table | View) and one.rules]:
+        for relation in Mentions(ddl.catalog).users(relations):
             for rule in relation.rules:
                 text = " ".join([rule.condition or "", *rule.actions])
                 if relations.isdisjoint({relation.id, *rule.depends_on}):
