@@ -42,7 +42,8 @@ FAMILIES = {
         "ts_rank('{0.1,0.2,0.4,1}', title || body, to_tsquery('w7 & w9'))",
         "ts_rank_cd(body, to_tsquery('w7 & w9'))",
         "length(title || body)",
-        "setweight(body, 'B')",
+        "setweight(body, 'B') @@ to_tsquery('w7:B')",
+        "setweight(body, 'B')::text",
     ),
     ("words", "page"): ("to_tsvector('english', line)", "ts_headline(line, to_tsquery('fox'))"),
     ("dates", "page"): (

@@ -9,12 +9,13 @@ from random import Random
 import pytest
 
 from shardforge.errors import StorageError
-from shardforge.sql.functions.json import access
-from shardforge.sql.functions.textsearch.joined import concat
+from shardforge.sql.functions.json import access, jsonpath
+from shardforge.sql.functions.textsearch.joined import concat, length, weighted
 from shardforge.sql.types import oids
+from shardforge.sql.types.json.jsonpath import parse_path
 from shardforge.sql.types.json.outline import member
 from shardforge.sql.types.textsearch import POSITION_MAX, TsVector, vector_of
-from shardforge.sql.types.values import Array
+from shardforge.sql.types.values import Array, Jsonb
 from shardforge.storage.rows import valuecodec
 from shardforge.storage.rows.lexemes import entries_of
 
@@ -37,13 +38,20 @@ def by_definition(left: TsVector, right: TsVector) -> TsVector:
     return vector_of([*left, *moved])
 
 
-def test_stored_and_joined_vectors_are_their_entries() -> None:
+def test_stored_joined_and_weighted_vectors_are_their_entries() -> None:
     for seed in range(200):
         random = Random(seed)
         a, b, c = vector(random), vector(random), vector(random)
         x, y, z = (decode(encode(one)) for one in (a, b, c))
         both = by_definition(a, b)
-        for found, expected in ((x, a), (concat(a, y), both), (concat(z, concat(x, y)), by_definition(c, both))):
+        heavy = vector_of((name, [place & ~3 | seed % 4 for place in places]) for name, places in both)
+        for found, expected in (
+            (x, a),
+            (concat(a, y), both),
+            (concat(z, concat(x, y)), by_definition(c, both)),
+            (weighted(concat(weighted(x, 3), y), seed % 4), heavy),
+        ):
+            assert length(found) == len(expected), seed
             for asked in (word(random), word(random), *(name for name, _ in expected)):
                 assert entries_of(found, asked, False) == tuple(e for e in expected if e[0] == asked), seed
                 assert entries_of(found, asked, True) == tuple(e for e in expected if e[0].startswith(asked)), seed
@@ -57,6 +65,36 @@ def test_a_loop_may_join_many_stored_vectors() -> None:
     for _ in range(3000):
         joined = concat(joined, one)
     assert joined == one
+
+
+def test_a_loop_may_weight_a_stored_vector_again_and_again() -> None:
+    found = decode(b'[["a",[4]]]')
+    for n in range(3000):
+        found = weighted(found, n % 4)
+    assert found == (("a", (7,)),)
+
+
+def test_a_lexeme_counts_once_whether_or_not_its_vector_has_escapes() -> None:
+    plain, escaped = (decode(encode(vector_of((name, ()) for name in names))) for names in ("aä", 'ä"'))
+    assert length(concat(plain, escaped)) == 3
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        ("$.a.b.c", "[1, 2]"),
+        ("strict $.a.b.c", "[]"),
+        ("$.a.x", "[]"),
+        ("$.a.n", "[null]"),
+        ("$.a.b ? (@.c == $.d)", '[{"c": 2}]'),
+        ("$.a.b[last].c + $.d", "[4]"),
+        ("$.a.keyvalue().id", "[24, 24]"),
+    ],
+)
+def test_a_jsonpath_selects_the_same_from_text_and_tree(path: str, expected: str) -> None:
+    stored = b'{"a":{"b":[{"c":1},{"c":2}],"n":null},"d":2}'
+    for document in (Jsonb(None, stored), Jsonb(valuecodec.json_tree(stored))):
+        assert jsonpath.path_query_array(None, document, parse_path(path), Jsonb({}), True).text() == expected
 
 
 def test_a_damaged_vector_is_reported() -> None:

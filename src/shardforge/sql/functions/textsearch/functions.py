@@ -18,6 +18,7 @@ from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.textsearch.joined import weighted
 from shardforge.sql.functions.textsearch.match import matches
 from shardforge.sql.functions.textsearch.words import Configuration, configuration, current, lexemes, words
 from shardforge.sql.types.json.windows import decoded
@@ -179,11 +180,7 @@ def _weight(letter: str) -> int:
 @implements("tsvector_setweight")
 def setweight(vector: TsVector, letter: str) -> TsVector:
     """Give all positions one weight."""
-    weight = _weight(letter)
-    return frozen(
-        (lexeme, (places[0] & ~3 | weight,) if len(places) == 1 else tuple([place & ~3 | weight for place in places]))
-        for lexeme, places in each(vector)
-    )
+    return weighted(vector, _weight(letter))
 
 
 @implements("tsvector_setweight_by_filter")
@@ -204,7 +201,6 @@ def ts_filter(vector: TsVector, letters: Array) -> TsVector:
 
 
 implements("tsvector_strip")(lambda vector: frozen((lexeme, ()) for lexeme, _ in vector))
-implements("tsvector_length")(len)
 implements("tsvector_delete_str")(lambda vector, gone: frozen(entry for entry in vector if entry[0] != gone))
 implements("tsvector_delete_arr")(lambda vector, gone: frozen(e for e in vector if e[0] not in gone.members(None)))
 implements("tsvector_to_array")(lambda vector: Array(lexeme for lexeme, _ in vector))

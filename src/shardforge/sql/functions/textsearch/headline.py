@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
@@ -39,19 +41,17 @@ _USUAL: Final = {
 _OPTION: Final = re.compile(r"""(?<!\w)(\w++)\s*+=\s*(?:"((?:[^"]|"")*)"|'((?:[^']|'')*)'|([^,]*?))\s*(?:,|\Z)""")
 
 
-class _Piece(NamedTuple):
+@dataclass(slots=True)
+class _Piece:
     """A token. `position`: that of its lexeme; `found`: the query's words that it is."""
 
     text: str
     position: int
     kind: int
+    is_word: bool
     found: frozenset[Word] = frozenset()
     again: bool = False
     """Whether this piece repeats the one before: a word counts as often as the query has it."""
-
-    @property
-    def is_word(self) -> bool:
-        return self.kind not in _BETWEEN
 
 
 class _Part(NamedTuple):
@@ -80,23 +80,22 @@ def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool
     made: list[_Piece] = [] if len(text) <= sliced.STRETCH else LongList()
     position = 0
     yield_point()
-    for count, token in enumerate(tokens(text), 1):
+    for count, (kind, written, _, _) in enumerate(tokens(text), 1):
         if count % ROWS == 0:
             yield_point()
-        dictionaries = config.get(token.kind)
-        known = None if dictionaries is None else found_by(dictionaries, token.text[: sliced.STRETCH])
+        dictionaries = config.get(kind)
+        known = None if dictionaries is None else found_by(dictionaries, written[: sliced.STRETCH])
         position += known is not None
-        if token.kind in _WHOLE:
+        if kind in _WHOLE:
             continue
-        lexeme = "" if known is None else known.lexeme
-        found = frozenset(
-            word
-            for word in (wanted if lexeme else ())
-            if (lexeme.startswith(word.lexeme) if word.prefix else lexeme == word.lexeme)
-        )
-        shown = " " if token.kind in _TAG and not whole else token.text
-        piece = _Piece(shown, position, token.kind, found)
-        made += [piece, *[piece._replace(again=True)] * (sum(word in found for word in wanted) - 1)]
+        piece = _Piece(" " if kind in _TAG and not whole else written, position, kind, kind not in _BETWEEN)
+        made.append(piece)
+        if known is not None and (lexeme := known.lexeme):
+            found = [w for w in wanted if (lexeme.startswith(w.lexeme) if w.prefix else lexeme == w.lexeme)]
+            if found:
+                piece.found = frozenset(found)
+            if len(found) > 1:
+                made += [replace(piece, again=True)] * (len(found) - 1)
     return made
 
 
@@ -162,10 +161,8 @@ class _Headline:
         return self._marked(_between(pieces, first, last))
 
     def _marked(self, pieces: Iterable[_Piece]) -> str:
-        shown = (piece for piece in pieces if not piece.again)
-        return sliced.enclosed(
-            "", frozen(f"{self.start}{p.text}{self.stop}" if p.found else p.text for p in shown), "", ""
-        )
+        shown = frozen(f"{self.start}{p.text}{self.stop}" if p.found else p.text for p in pieces if not p.again)
+        return sliced.enclosed("", shown, "", "")
 
     def _is_bad_end(self, piece: _Piece) -> bool:
         return (not piece.found or piece.again) and (
@@ -173,6 +170,8 @@ class _Headline:
         )
 
     def _best(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> tuple[int, int]:
+        if len(covers) == 1:
+            return self._around(pieces, *covers[0])
         best: tuple[tuple[bool, int, bool], int, int] | None = None
         for cover in covers:
             yield_point()
@@ -289,12 +288,18 @@ def _options(text: str) -> dict[str, str]:
     return found
 
 
+@lru_cache(maxsize=64)
+def _prepared(query: str, options: str) -> tuple[_Headline, Query, list[Word]]:
+    """The options, the query's tree and its words, which are the same for each row."""
+    chosen, tree = _Headline(_options(options)), parse_query(query)
+    return chosen, Word("") if tree is None else tree, list(operands_of(query))
+
+
 def headline(config: Configuration, text: str, query: str, options: str = "") -> str:
     """The text around the words that are asked for."""
-    chosen = _Headline(_options(options))
-    tree = parse_query(query)
-    pieces = _pieces(config, text, list(operands_of(query)), whole=chosen.whole)
-    return chosen.of(pieces, Word("") if tree is None else tree) if pieces else ""
+    chosen, tree, wanted = _prepared(query, options)
+    pieces = _pieces(config, text, wanted, whole=chosen.whole)
+    return chosen.of(pieces, tree) if pieces else ""
 
 
 def headline_of_jsonb(config: Configuration, document: Jsonb, query: str, options: str = "") -> Jsonb:

@@ -1,4 +1,4 @@
-"""`||` of tsvectors. A search asks for few lexemes, so stored vectors are merged only as far as they are looked at.
+"""`||` and setweight. A search asks for few lexemes, so stored vectors are changed only as far as they are looked at.
 
 Source: PostgreSQL 15, tsvector_concat in src/backend/utils/adt/tsvector_op.c.
 """
@@ -12,10 +12,10 @@ from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.textsearch import POSITION_MAX, TsVector, distinct_places, within_limit
-from shardforge.storage.rows.lexemes import LAZY_BYTES_MAX, Entry, LazyVector
+from shardforge.storage.rows.lexemes import LAZY_BYTES_MAX, Entry, LazyVector, StoredVector
 
 _JOINT_BYTES: Final = LAZY_BYTES_MAX // 16
-"""Each `||` counts as so much text, so that a loop builds no deep chain."""
+"""Each `||` and setweight counts as so much text, so that a loop builds no deep chain."""
 
 
 @implements("tsvector_concat")
@@ -31,28 +31,79 @@ def concat(left: TsVector, right: TsVector) -> TsVector:
 class _Joined(LazyVector):
     """Two vectors, one behind the other."""
 
-    __slots__ = ("_left", "_right", "_shift")
+    __slots__ = ("_shift", "left", "right")
 
     def __init__(self, left: LazyVector, right: LazyVector) -> None:
-        self._left, self._right = left, right
+        self.left, self.right = left, right
         self.size, self._entries = left.size + right.size + _JOINT_BYTES, None
         self._shift: int | None = None
 
     def __bool__(self) -> bool:
-        return bool(self._left or self._right)
+        return bool(self.left or self.right)
 
     def _made(self) -> TsVector:
-        return self._joined(self._left.entries, self._right.entries)
+        return self._joined(self.left.entries, self.right.entries)
 
     def find(self, lexeme: str, prefix: bool) -> TsVector:
-        return self._joined(self._left.find(lexeme, prefix), self._right.find(lexeme, prefix))
+        return self._joined(self.left.find(lexeme, prefix), self.right.find(lexeme, prefix))
 
     def _joined(self, of_left: TsVector, of_right: TsVector) -> TsVector:
         if not of_right:
             return of_left
         if self._shift is None:
-            self._shift = _last_position(self._left.entries)
+            self._shift = _last_position(self.left.entries)
         return tuple(_merged(of_left, of_right, self._shift))
+
+
+def weighted(vector: TsVector, weight: int) -> TsVector:
+    """The vector with one weight at all its positions."""
+    if isinstance(vector, LazyVector) and vector.size + _JOINT_BYTES <= LAZY_BYTES_MAX:
+        return _Weighted(vector, weight)
+    return _with_weight(vector, weight)
+
+
+class _Weighted(LazyVector):
+    """A vector with one weight at all its positions."""
+
+    __slots__ = ("_weight", "vector")
+
+    def __init__(self, vector: LazyVector, weight: int) -> None:
+        self.vector, self._weight = vector, weight
+        self.size, self._entries = vector.size + _JOINT_BYTES, None
+
+    def __bool__(self) -> bool:
+        return bool(self.vector)
+
+    def _made(self) -> TsVector:
+        return _with_weight(self.vector.entries, self._weight)
+
+    def find(self, lexeme: str, prefix: bool) -> TsVector:
+        found = self.vector.find(lexeme, prefix)
+        return found and _with_weight(found, self._weight)
+
+
+def _with_weight(vector: TsVector, weight: int) -> TsVector:
+    return frozen(
+        (lexeme, (places[0] & ~3 | weight,) if len(places) == 1 else tuple([place & ~3 | weight for place in places]))
+        for lexeme, places in each(vector)
+    )
+
+
+@implements("tsvector_length")
+def length(vector: TsVector) -> int:
+    """The number of lexemes."""
+    return len(set(_lexemes(vector))) if isinstance(vector, LazyVector) else len(vector)
+
+
+def _lexemes(vector: LazyVector) -> list[bytes]:
+    """The lexemes of all stored parts of a vector. In a text without escapes, they are what stands in quotes."""
+    if type(vector) is _Joined:
+        return _lexemes(vector.left) + _lexemes(vector.right)
+    if type(vector) is _Weighted:
+        return _lexemes(vector.vector)
+    if type(vector) is StoredVector and b"\\" not in vector.stored:
+        return vector.stored.split(b'"')[1::2]
+    return [lexeme.encode() for lexeme, _ in each(vector.entries)]
 
 
 def _last_position(vector: TsVector) -> int:
