@@ -218,15 +218,23 @@ class HashJoin(_Join):
         ]
         to_left = next((pair for pair in columns_of_keys if left.narrows(pair[0])), None)
         to_right = next((pair for pair in columns_of_keys if right.narrows(pair[1])), None)
-        if kind not in ("inner", "semi") or (to_right is not None and not right.selective):
-            to_left = None
-        if kind == "full" or to_left is not None:
-            to_right = None
-        self._to_left = to_left
-        """The columns by which the right side's rows tell which of the left side are needed."""
-        self._to_right = to_right
+        self._to_left = to_left if kind in ("inner", "semi") else None
+        """The columns by which the right side's rows can tell which of the left side are needed."""
+        self._to_right = None if kind == "full" else to_right
         """The same the other way round: then the left side is read first."""
+        self._right_narrowed = object()
         self.selective = left.selective or (kind == "inner" and right.selective)
+
+    def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
+        if not self._left.selective and not self._left.narrows(column):
+            run.memo[self._right_narrowed] = True
+        super().narrow(run, column, values)
+
+    def _begins_right(self, run: Run) -> bool:
+        """Whether the right side narrows the left one. It is the same for all executions within a run."""
+        if self._to_left is None:
+            return False
+        return self._to_right is None or self._right.selective or self._right_narrowed in run.memo
 
     def _left_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
         return self._keys_of_left(rows, run)
@@ -271,10 +279,10 @@ class HashJoin(_Join):
         self._right.narrow(run, theirs, {row[place] for row in head} if ended else None)
         return Listed(head, None if ended else lefts)
 
-    def _narrow_left(self, table: Table, run: Run) -> None:
-        if self._to_left is not None:
+    def _narrow_left(self, table: Table, is_whole: bool, run: Run) -> None:
+        if self._to_left is not None and self._begins_right(run):
             ours, theirs = self._to_left
-            place, few = self._right.layout[theirs], len(table) <= NARROWING_MAX
+            place, few = self._right.layout[theirs], is_whole and len(table) <= NARROWING_MAX
             wanted = {row[place] for found in table.values() for row in each(found)} if few else None
             self._left.narrow(run, ours, wanted)
 
@@ -322,13 +330,13 @@ class _Hashed(Staged):
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         join, run, table = self._join, self._run, self._table
         if table is None:
-            if join._to_right is not None:
+            if join._to_right is not None and not join._begins_right(run):
                 self._lefts = await join._look_left(self._lefts, join._to_right, run)
             account = self.hold(Account(run))
             table, rights = await join._build(run, account)
+            join._narrow_left(table, rights is None, run)
             if rights is not None:
                 return await self._divided(rights, account)
-            join._narrow_left(table, run)
             if not table and join._kind in ("inner", "semi"):
                 self.ended = True
                 return one_batch([])

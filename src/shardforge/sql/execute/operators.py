@@ -283,7 +283,8 @@ class Materialize(Operator):
         return self._source.narrows(column)
 
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
-        run.memo[self._narrow] = values is not None
+        if values is not None:  # it stays set, because another join may have narrowed another column
+            run.memo[self._narrow] = True
         self._source.narrow(run, column, values)
 
     def open(self, run: Run) -> Cursor:
