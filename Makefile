@@ -133,7 +133,7 @@ bench-application: $(READY) $(RUNS)/.ready  ## the queries of ORMs, and job queu
 	$(RUNS)/bin/python -m bench.application
 	$(RUNS)/bin/python -m bench.queues
 
-bench-applications: $(READY) $(RUNS)/.ready  ## Wagtail, Synapse and Prefect beside PostgreSQL, with their answers compared; installs them; about 10 minutes
+bench-applications: $(READY) $(RUNS)/.ready  ## Wagtail, Synapse, Prefect and Dagster beside PostgreSQL, with their answers compared; installs them; about 10 minutes
 	$(RUNS)/bin/python -m bench.applications
 
 kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
