@@ -6,6 +6,7 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_assign_value, exec_mov
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -42,15 +43,18 @@ def store(frame: Frame, slot: int, value: Any, type_oid: int) -> None:
 
 def in_domain(frame: Frame, variable: Variable, value: Any) -> Any:
     """A value for a variable of a domain. Raises: 23502, 23514."""
-    if variable.rules is None:
-        host = frame.host
-        environment = BindEnvironment(catalog=host.catalog, search_path=host.search_path, settings=host.settings)
-        bound = in_domains(Shared(environment), Param(0, variable.type, variable.typmod), variable.domain)
-        variable.rules = compile_expression(bound, {})
-    return variable.rules((), Given(frame.context, (value,)))
+    rules = variable.rules
+    if rules is None or not frame.host.holds(rules[1]):
+        rules = variable.rules = frame.host.recorded(partial(_domain_rules, variable))
+    return rules[0]((), Given(frame.context, (value,)))
 
 
-def field_rules(environment: BindEnvironment, type_oid: int) -> list[Function]:
+def _domain_rules(variable: Variable, environment: BindEnvironment) -> Function:
+    bound = in_domains(Shared(environment), Param(0, variable.type, variable.typmod), variable.domain)
+    return compile_expression(bound, {})
+
+
+def field_rules(type_oid: int, environment: BindEnvironment) -> list[Function]:
     """The checks of the domains in a row type's fields, over a row that is the first parameter."""
     row, shared = environment.catalog.row_type(type_oid), Shared(environment)
     rules = []

@@ -57,7 +57,7 @@ MakeCursor = Callable[[str, Any, bool], Any]
 
 
 class Bodies:
-    """The compiled bodies of a node, by what their meaning depends on; the least recently used go first."""
+    """The compiled bodies of a node, by their uses and scopes; the least recently used go first."""
 
     def __init__(self) -> None:
         self._bodies: OrderedDict[tuple[Any, ...], Compiled] = OrderedDict()
@@ -99,8 +99,8 @@ class Routines:
         self._languages = {"sql": run_sql, "plpgsql": self._run_plpgsql, PYTHON: self._run_python}
         self._frames: list[Frame] = []
         """The bodies that run, outermost first."""
-        self._field_rules: tuple[Any, list[Function]] = None, []
-        """The last answer of `field_rules`, behind what it was asked for."""
+        self._field_rules: tuple[int, list[Function], Any] = 0, [], None
+        """The last answer of `field_rules`, between its type and its dependencies."""
         self.bound: RoutineIndex | None = None
         """The routines as the running statement was bound to them. It calls these, whatever others commit meanwhile."""
         self.trigger_depth = 0
@@ -133,23 +133,20 @@ class Routines:
         host = self._host
         return BindEnvironment(catalog=host.catalog, search_path=host.search_path, settings=host.settings)
 
-    def _meaning(self) -> tuple[Any, ...]:
-        """The state that the meaning of a body depends on."""
-        host, bound = self._host, self.bound
-        older = None if bound is host.catalog.routines else bound
-        return host.where(), host.settings.get("plpgsql.variable_conflict"), older
+    def _kept(self, routine: Routine, use: object, make: Callable[[BindEnvironment], Compiled]) -> Compiled:
+        """The routine's body for one use. It is made anew if the routine or what its declarations name has changed."""
+        host = self._host
+        key = (use, host.scope(), host.settings.get("plpgsql.variable_conflict"))
+        found = self._bodies.get(key)
+        if found is not None and found.definition == routine and host.holds(found.dependencies):
+            return found
+        body, dependencies = host.recorded(make)
+        body.definition, body.dependencies = routine, dependencies
+        self._bodies.put(key, body)
+        return body
 
     def _body(self, routine: Routine, use: Use, kind: str = "function") -> Compiled:
-        key = (use, self._meaning())
-        found = self._bodies.get(key)
-        if found is None:
-            found = compiled(routine, use.arg_types, use.result_type, self.environment(), kind=kind)
-            found.collation = use.collation
-            if found.language == "sql":
-                found.fields = use.columns or found.fields
-                found.expression = as_expression(found, self.environment())
-            self._bodies.put(key, found)
-        return found
+        return self._kept(routine, use, lambda environment: _compiled_for(routine, use, kind, environment))
 
     def _routine(self, oid: int) -> Routine:
         known = None if self.bound is None else self.bound.get(oid)
@@ -182,9 +179,10 @@ class Routines:
 
     def in_field_domains(self, row: Record, type_oid: int) -> None:
         """Check the fields of a row that a function has made against their domains. Raises: 23502, 23514."""
-        host, key = self._host, (type_oid, self._meaning())
-        if key != self._field_rules[0]:
-            self._field_rules = key, field_rules(self.environment(), type_oid)
+        host = self._host
+        if type_oid != self._field_rules[0] or not host.holds(self._field_rules[2]):
+            rules, dependencies = host.recorded(partial(field_rules, type_oid))
+            self._field_rules = type_oid, rules, dependencies
         for rule in self._field_rules[1]:
             rule((), Given(host.context().eval, (row,)))
 
@@ -289,11 +287,8 @@ class Routines:
         own, table = function_for(trigger), event.table
         routine = own or self._routine(trigger.routine)
         names = (trigger.condition, trigger.old_table, trigger.new_table, own and own.source)
-        key = (routine.id, table.id, names, self._meaning())
-        body = self._bodies.get(key)
-        if body is None:
-            body = trigger_body(routine, self.environment(), trigger, table)
-            self._bodies.put(key, body)
+        use = (routine.id, table.id, table.type_oid, names)
+        body = self._kept(routine, use, lambda environment: trigger_body(routine, environment, trigger, table))
         frame = Frame(body, self._host, self._host.context().eval, ())
         begin(frame, trigger, event)
         return frame
@@ -387,6 +382,15 @@ class Routines:
         frame = Frame(body, self._host, self._host.context().eval, ())
         frame.atomic = self._host.in_block
         await self.run(frame)
+
+
+def _compiled_for(routine: Routine, use: Use, kind: str, environment: BindEnvironment) -> Compiled:
+    body = compiled(routine, use.arg_types, use.result_type, environment, kind=kind)
+    body.collation = use.collation
+    if body.language == "sql":
+        body.fields = use.columns or body.fields
+        body.expression = as_expression(body, environment)
+    return body
 
 
 def _meant(type_oid: int, given: Sequence[tuple[int, int]]) -> int:

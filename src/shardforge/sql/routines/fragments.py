@@ -1,4 +1,4 @@
-"""SQL inside a body: bound over the body's variables when it is first reached, then kept.
+"""SQL inside a body: bound over the body's variables when it is first reached, then kept while its dependencies hold.
 
 An expression that needs no table is evaluated by itself. Everything else is a statement of the session, with the
 variables as its parameters. What depends on the fields of a `record` is bound again when the record has others.
@@ -45,6 +45,7 @@ class Value:
     type: int
     shapes: dict[int, Shape]
     needs: tuple[Need, ...]
+    dependencies: Any = None
 
 
 @dataclass(slots=True, eq=False)
@@ -54,6 +55,11 @@ class Query:
     prepared: Any
     shapes: dict[int, Shape]
     statement: Statement
+
+    @property
+    def dependencies(self) -> Any:
+        """What its plan has read of the catalog."""
+        return self.prepared.dependencies
 
 
 @dataclass(slots=True, eq=False)
@@ -88,22 +94,28 @@ def _prepare_value(frame: Frame, fragment: Fragment, target: tuple[int, int]) ->
     statement = checked(parse(f"SELECT {fragment.text}")[0])
     select = statement.node["SelectStmt"]
     if select.keys() <= _PLAIN_SELECT and len(select["targetList"]) == 1:
-        meaning, host = meaning_of(frame, fragment), frame.host
-        environment = BindEnvironment(
-            catalog=host.catalog,
-            search_path=host.search_path,
-            settings=host.settings,
-            parameter_types=list(frame.types),
-            variables=meaning,
-        )
-        bound = bind_value(select["targetList"][0]["ResTarget"]["val"], environment)
-        if bound is not None:
-            type_oid, typmod = target
-            rows = bound.type == oids.RECORD or (is_row_type(bound.type) and bound.type != type_oid)
-            if type_oid and type_oid != oids.RECORD and not (rows and is_row_type(type_oid)):  # fields go by position
-                bound = cast(Scope(Shared(environment)), bound, type_oid, typmod)
-            return Value(compile_expression(bound, {}), bound.type, meaning.shapes, environment.needs.listed())
+        node = select["targetList"][0]["ResTarget"]["val"]
+        value, dependencies = frame.host.recorded(partial(_bind_value, frame, fragment, node, target))
+        if value is not None:
+            value.dependencies = dependencies
+            return value
     return _prepare_query(frame, fragment, statement)
+
+
+def _bind_value(
+    frame: Frame, fragment: Fragment, node: dict[str, Any], target: tuple[int, int], environment: BindEnvironment
+) -> Value | None:
+    meaning = meaning_of(frame, fragment)
+    environment.parameter_types, environment.variables = list(frame.types), meaning
+    bound = bind_value(node, environment)
+    if bound is None:
+        return None
+    type_oid, typmod = target
+    rows = bound.type == oids.RECORD or (is_row_type(bound.type) and bound.type != type_oid)
+    if type_oid and type_oid != oids.RECORD and not (rows and is_row_type(type_oid)):  # fields go by position
+        bound = cast(Scope(Shared(environment)), bound, type_oid, typmod)
+    meaning.read_again(environment.catalog)
+    return Value(compile_expression(bound, {}), bound.type, meaning.shapes, environment.needs.listed())
 
 
 def _prepare_query(frame: Frame, fragment: Fragment, statement: Statement) -> Query:
@@ -115,15 +127,13 @@ def _prepare_query(frame: Frame, fragment: Fragment, statement: Statement) -> Qu
 async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = ANY_TYPE) -> tuple[Any, int]:
     """(value, type) of an expression; of `target`'s type unless it takes a query."""
     plan = fragment.plan
-    if plan is None or (plan.shapes and not _fits(plan.shapes, frame.values)):
+    if plan is None or not frame.host.holds(plan.dependencies) or (plan.shapes and not _fits(plan.shapes, frame.values)):
         plan = fragment.plan = _prepare_value(frame, fragment, target)
     if type(plan) is Value:
         if plan.needs and frame.host.access is not None:
             frame.host.access.check(plan.needs)
         context = Given(frame.context, tuple(frame.values))
         return plan.function((), context), plan.type
-    if not frame.host.is_fresh(plan.prepared):
-        plan = fragment.plan = _prepare_query(frame, fragment, plan.statement)
     found = await _run(frame, fragment, plan, 2)
     if len(found.columns) != 1:
         raise QueryError(f"query returned {len(found.columns)} columns", "42601")
@@ -143,12 +153,14 @@ async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Ro
     if isinstance(source, Dynamic):
         return await _run_dynamic(frame, source, most)
     plan = source.plan
-    if plan is None or not frame.host.is_fresh(plan.prepared) or not _fits(plan.shapes, frame.values):
+    if plan is None or not frame.host.holds(plan.dependencies) or not _fits(plan.shapes, frame.values):
         statement = _single(source.text) if plan is None else plan.statement
-        plan = source.plan = _prepare_query(frame, source, statement)
+        plan = _prepare_query(frame, source, statement)
         if source.keyed:
             host = frame.host
             plan.prepared = with_places(plan.prepared, host.catalog, host.search_path, host.access, host.prepare_part)
+            plan.dependencies.complete = False  # the user's rights have decided whether it reads the keys
+        source.plan = plan
     return await _run(frame, source, plan, most)
 
 

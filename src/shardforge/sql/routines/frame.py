@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class Compiled:
-    """A body, for arguments of certain types and a certain catalog."""
+    """A body, for arguments of certain types. Its fragments are bound later, and have their own dependencies."""
 
     name: str
     """As errors show it: `function f(integer)`, `inline_code_block`."""
@@ -56,6 +56,10 @@ class Compiled:
     """The body of a function in SQL, if that is one expression."""
     fitting: Any = None
     """The columns of the last statement, once they have been found to make the result."""
+    definition: Routine | None = None
+    """The descriptor that it was compiled from, if it is kept."""
+    dependencies: Any = None
+    """What its declarations and its `expression` have read of the catalog."""
 
 
 class Frame:

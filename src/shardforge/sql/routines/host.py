@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Final, Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol, TypeVar
 
-from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.parse import Statement
 from shardforge.txn.coordinator import Transaction
+
+T = TypeVar("T")
 
 TRANSACTION_MODES: Final = ("transaction_isolation", "transaction_read_only", "transaction_deferrable")
 """The settings that AND CHAIN passes on."""
@@ -37,10 +39,9 @@ class Host(Protocol):
     @property
     def in_block(self) -> bool: ...
     def context(self) -> ExecContext: ...
-    def where(self) -> tuple[object, ...]:
-        """The state that the meaning of a text depends on."""
-        ...
-
+    def scope(self) -> tuple[object, ...]: ...
+    def recorded(self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Any]: ...
+    def holds(self, dependencies: Any) -> bool: ...
     def transaction(self) -> Transaction: ...
     def prepare_parsed(
         self,
@@ -58,7 +59,6 @@ class Host(Protocol):
         part: str | None,
         lifts: bool = True,
     ) -> Any: ...
-    def is_fresh(self, prepared: Any) -> bool: ...
     def run_now(self, prepared: Any, params: Sequence[Any]) -> Any: ...
     async def run(
         self, prepared: Any, params: Sequence[Any] = (), wanted: int = 0, *, declined: bool = False

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import Expression, FieldSelect, Param
@@ -48,8 +48,8 @@ class Variable:
     not_null: bool = False
     domain: int = 0
     """The domain whose values it holds, which are of `type`."""
-    rules: Function | None = None
-    """The check of the domain's rules, once it has been needed."""
+    rules: tuple[Function, Any] | None = None
+    """The check of the domain's rules with its dependencies, once it has been needed."""
     default: Fragment | None = None
     cursor: CursorQuery | None = None
 
@@ -110,8 +110,18 @@ class Meaning:
         self._variables = variables
         self._records = records
         self._catalog = catalog
+        self._row_types: set[int] = set()
         self.shapes: dict[int, Shape] = {}
         """The records that were asked for their fields: what is bound holds as long as they keep them."""
+
+    def _row_fields(self, type_oid: int) -> Fields | None:
+        self._row_types.add(type_oid)
+        return row_fields(self._catalog, type_oid)
+
+    def read_again(self, recording: CatalogSnapshot) -> None:
+        """Look up the row types whose fields were asked for, so that the recording's plan depends on them."""
+        for type_oid in self._row_types:
+            recording.row_type(type_oid)
 
     def find(self, names: Sequence[str]) -> Expression | None:
         """See `bind.environment.Variables`."""
@@ -130,19 +140,19 @@ class Meaning:
                 raise QueryError(f'record "{variable.name}" has no field "{name}"', "42703")
             _, type_oid, typmod = fields[place]
             expression = FieldSelect(expression, place, type_oid, typmod)
-            fields = row_fields(self._catalog, type_oid)
+            fields = self._row_fields(type_oid)
         return expression
 
     def relation(self, name: str) -> tuple[int, Fields] | None:
         """See `bind.environment.Variables`."""
         found = self._names.all_relations().get(name)
-        return None if found is None else (found[0], row_fields(self._catalog, found[1]) or ())
+        return None if found is None else (found[0], self._row_fields(found[1]) or ())
 
     def fields(self, index: int) -> Fields | None:
         """See `bind.environment.Variables`."""
         variable = self._variables[index]
         if variable.type != oids.RECORD:
-            return row_fields(self._catalog, variable.type)
+            return self._row_fields(variable.type)
         shape = self._records.get(index)
         if shape is None:
             raise not_assigned(variable.name)

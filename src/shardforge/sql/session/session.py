@@ -15,13 +15,13 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from shardforge.errors import DatabaseError, QueryError, too_deep
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import preemptible, takes_long
-from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext, Executable
@@ -37,9 +37,10 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.large_objects import LargeObjects
 from shardforge.sql.session.outcome import FEW_ROWS, Outcome, Row, selected
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
+from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.lookup import Request, find
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
-from shardforge.sql.session.plan_cache.shared_plans import prepare_sent, prepare_shared, prepare_unshared
+from shardforge.sql.session.plan_cache.shared_plans import prepare_sent, prepare_shared, prepare_unshared, record
 from shardforge.sql.session.process import NO_ORIGIN, Origin
 from shardforge.sql.session.repetition import repeated
 from shardforge.sql.session.replication.slots import SessionSlots
@@ -50,6 +51,8 @@ from shardforge.sql.session.transaction import commit, on_commit, readiness, sha
 from shardforge.sql.session.transaction.savepoint import Savepoints
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.newest import Fetch
+
+T = TypeVar("T")
 
 
 def _changed(prepared: Prepared, rows: list[Row]) -> Outcome:
@@ -145,6 +148,10 @@ class Session(SessionState):
         """A parsed statement with a plan of its own; over `catalog` when it is to be seen otherwise than it is."""
         columns = dispatch.result_columns(statement.node, self, variables)
         return prepare_unshared(self, statement, declared_types, catalog or self.catalog, columns, variables)
+
+    def recorded(self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
+        """Bind a part of a routine, and note what it depends on. It may be kept while that `holds`."""
+        return record(self, bind)
 
     # ------------------------------------------------------------ transactions
 

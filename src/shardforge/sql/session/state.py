@@ -26,6 +26,7 @@ from shardforge.sql.session.gaps import GapNotices
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.names import Names, names_of
+from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Origin, Process
 from shardforge.sql.session.runner import Runner
@@ -125,15 +126,20 @@ class SessionState(Process):
             known = self._known_names = names_of(catalog, self.settings, self.process_id)
         return known
 
-    def where(self) -> tuple[object, ...]:
-        """The state that the meaning of any text depends on, for the keys of compiled bodies."""
+    def scope(self) -> tuple[object, ...]:
+        """The part of a compiled body's key that tells how names are looked up."""
+        return self.names().scope
+
+    def holds(self, dependencies: Dependencies) -> bool:
+        """Whether the objects and the settings are still those that something was bound to."""
         names = self.names()
-        return names.scope, names.catalog.definitions_version
+        if dependencies.scope != names.scope:
+            return False
+        return dependencies.checked == names.version or not dependencies.broken_by(names.catalog)
 
     def is_fresh(self, prepared: Prepared) -> bool:
-        """Whether neither the objects nor the settings have changed that a statement was bound to."""
-        names, known = self.names(), prepared.dependencies
-        return known.scope == names.scope and (known.checked == names.version or not known.broken_by(names.catalog))
+        """Whether a statement's plan still suits."""
+        return self.holds(prepared.dependencies)
 
     def is_current(self, prepared: Prepared) -> bool:
         """Whether it is fresh, and its context has the present catalog too: a row may name any object."""

@@ -109,7 +109,9 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
         raise QueryError(f'cursor "{name}" already exists', "42P03")
     query = replace(prepared.statement, node=node["query"])
     inner = await prepare_locked(session, query, prepared.parameter_types, prepared.variables, part="query")
+    prepared.take_miss(inner)
     inner = with_places(inner, session.catalog, session.search_path, session.access, session.runner.prepare_part)
+    prepared.take_miss(inner)
     outcome = await session.runner.run(inner, params, AS_FETCHED)
     source = RowSource(inner.columns or (), outcome.batches or once(outcome.rows or []))
     if inner.executable is None or not inner.executable.has_effects:

@@ -86,6 +86,7 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
     part = str(query) if relation else "query"  # the query of a table follows from the catalog, not from the text
     lifts = not form.columns  # the digits of a literal decide the type of a column of Arrow
     inner = await prepare_locked(session, replace(prepared.statement, node=query), part=part, lifts=lifts)
+    prepared.take_miss(inner)
     if inner.columns is None:
         into = query.get("SelectStmt", {}).get("intoClause")
         if into is not None:
@@ -323,6 +324,7 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
     types = [by_name[name].type_oid for name in names]
     statement = replace(prepared.statement, node={"InsertStmt": insert})
     inner = session.runner.prepare_part(statement, types, part=str(names), lifts=False)
+    prepared.take_miss(inner)
     context = session.context_for(inner)
     context.transaction = session.transaction()
     context.transaction.begin_statement()
@@ -351,6 +353,7 @@ async def create_table_as(session: SessionState, node: Node, prepared: Prepared,
     context = session.context()
     context.transaction = session.transaction()
     inner = await prepare_locked(session, replace(statement, node=query), types, variables, part=None)
+    prepared.take_miss(inner)
     if inner.columns is None:
         raise QueryError("the query of CREATE TABLE AS has no result columns", "42601")
     exists_ok = node.get("if_not_exists", False)

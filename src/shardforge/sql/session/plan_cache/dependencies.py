@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any, Final
 
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.snapshot import SETS, CatalogSnapshot
+from shardforge.sql.catalog.routines import RoutineIndex
+from shardforge.sql.catalog.snapshot import MAPS, SETS, CatalogSnapshot
 from shardforge.sql.catalog.statistics import TableStatistics
+from shardforge.sql.catalog.usertypes import UserTypes
 from shardforge.sql.statistics.differences import outdates_plans
 
 DEFINITION: Final = "definition"
 STATISTICS: Final = "statistics"
+
+SETS_OF_MAPS: Final[dict[str, Any]] = {"routines": RoutineIndex, "user_types": UserTypes}
+"""Each slot of these sets is a map, whose entries are recorded as those of the snapshot's own maps are."""
+_WHOLE: Final = [name for name in SETS if name not in SETS_OF_MAPS]
+_INNER_MAPS: Final = [f"{name}.{slot}" for name, kind in SETS_OF_MAPS.items() for slot in kind.__slots__]
+MAP_OF: Final[dict[str, Any]] = {name: attrgetter(name) for name in [*MAPS, *_INNER_MAPS]}
+"""For the name of each recorded map, the function that takes it from a snapshot."""
 
 
 class Dependencies:
@@ -20,13 +30,13 @@ class Dependencies:
         self.scope = scope
         """See `Names.scope`."""
         self.entries: dict[tuple[str, Any], object] = {}
-        """By the name of one of the snapshot's `MAPS` and a key. None: it had no such entry."""
+        """By the name of a map and a key. None: it had no such entry."""
         self.listed: dict[str, object] = {}
         """The maps that were read whole."""
         self.statistics: dict[int, tuple[Table, TableStatistics | None]] = {}
         self.complete = True
         """False if some look-ups were not recorded. Any DDL then ends the plan."""
-        self._sets = [getattr(catalog, name) for name in SETS]
+        self._sets = [getattr(catalog, name) for name in _WHOLE]
         self._definitions: int = catalog.definitions_version
         self.checked: int = catalog.version
         """The version of the last snapshot in which they held."""
@@ -44,7 +54,7 @@ class Dependencies:
     def _has_same_definitions(self, catalog: CatalogSnapshot) -> bool:
         return (
             self.complete
-            and all(getattr(catalog, name) is known for name, known in zip(SETS, self._sets, strict=True))
-            and all(getattr(catalog, name).get(key) is known for (name, key), known in self.entries.items())
-            and all(getattr(catalog, name) == known for name, known in self.listed.items())
+            and all(getattr(catalog, name) is known for name, known in zip(_WHOLE, self._sets, strict=True))
+            and all(MAP_OF[name](catalog).get(key) is known for (name, key), known in self.entries.items())
+            and all(MAP_OF[name](catalog) == known for name, known in self.listed.items())
         )

@@ -89,6 +89,12 @@ class Prepared:
             self.part,
         )
 
+    def take_miss(self, inner: Prepared) -> None:
+        """If a statement that this one runs had to be planned, have that counted for this one, which clients know."""
+        planned = inner.origin or inner
+        if planned.miss:
+            self.miss, self.tally, planned.miss = planned.miss, None, ""
+
     @property
     def has_plan(self) -> bool:
         """False for a command that the session carries out by itself."""

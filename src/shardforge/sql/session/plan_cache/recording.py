@@ -12,14 +12,14 @@ from typing import Any
 from shardforge.sql.catalog.descriptors import Sequence, Table
 from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot
 from shardforge.sql.catalog.statistics import TableStatistics
-from shardforge.sql.session.plan_cache.dependencies import Dependencies
+from shardforge.sql.session.plan_cache.dependencies import MAP_OF, SETS_OF_MAPS, Dependencies
 
 
 class _RecordingMap(Mapping[Any, Any]):
     __slots__ = ("_dependencies", "_map", "_name")
 
     def __init__(self, catalog: CatalogSnapshot, name: str, dependencies: Dependencies) -> None:
-        self._map: dict[Any, Any] = getattr(catalog, name)
+        self._map: dict[Any, Any] = MAP_OF[name](catalog)
         self._name = name
         self._dependencies = dependencies
 
@@ -55,6 +55,11 @@ class RecordingCatalog(CatalogSnapshot):
         self.dependencies = found = Dependencies(snapshot, scope)
         for name in CatalogSnapshot.__slots__:
             setattr(self, name, _RecordingMap(snapshot, name, found) if name in MAPS else getattr(snapshot, name))
+        for name, kind in SETS_OF_MAPS.items():
+            recording = object.__new__(kind)
+            for slot in kind.__slots__:
+                setattr(recording, slot, _RecordingMap(snapshot, f"{name}.{slot}", found))
+            setattr(self, name, recording)
         self._parts = self._referrers = None  # both are derived from the maps, and would hide that they are read
 
     def statistics_of(self, table: Table) -> TableStatistics | None:

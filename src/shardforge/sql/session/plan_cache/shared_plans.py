@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
 from shardforge.shard.waiting import Signal
-from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import Statement, checked
+from shardforge.sql.routines.variables import Meaning
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.plan_cache import parameterize, values_plans
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
@@ -20,8 +22,10 @@ from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.lookup import Request, find
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.recording import RecordingCatalog
-from shardforge.sql.session.plan_cache.statements import is_planned, prepare_statement
+from shardforge.sql.session.plan_cache.statements import carried_query, is_planned, prepare_statement
 from shardforge.sql.session.state import SessionState
+
+T = TypeVar("T")
 
 _UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
 """A schema, column, object, function or table does not exist."""
@@ -61,11 +65,29 @@ def prepare_unshared(
     """A statement that does not go into the cache."""
 
     def make(recording: RecordingCatalog, path: tuple[str, ...]) -> Prepared:
-        # The columns of a command and the fields of a variable come from the session's catalog.
-        recording.dependencies.complete = variables is None and is_planned(statement.node)
-        return prepare_statement(statement, types, recording, session.settings, path, columns, variables)
+        recording.dependencies.complete = is_planned(statement.node)  # a command's columns were not recorded
+        made = prepare_statement(statement, types, recording, session.settings, path, columns, variables)
+        if isinstance(variables, Meaning):
+            variables.read_again(recording)
+        return made
 
-    return _recorded(session, catalog, "unshared" if variables is None else "routine", make)
+    prepared = _counted(session, catalog, "unshared" if variables is None else "routine", make)
+    query = carried_query(statement.node)
+    if query is not None and "$" in statement.text and "ExecuteStmt" not in query:
+        part = "query" if prepared.kind == "declarecursorstmt" else None
+        carried = session.runner.prepare_part(replace(statement, node=query), types, variables, part=part)
+        prepared.parameter_types, prepared.parameter_domains = carried.parameter_types, carried.parameter_domains
+        prepared.take_miss(carried)
+    return prepared
+
+
+def record(session: SessionState, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
+    """What `bind` makes over the session's catalog, and what it has read there."""
+
+    def make(catalog: RecordingCatalog, path: tuple[str, ...]) -> tuple[T, Dependencies]:
+        return bind(BindEnvironment(catalog=catalog, search_path=path, settings=session.settings)), catalog.dependencies
+
+    return _recorded(session, session.catalog, make)
 
 
 def _prepare_missing(session: SessionState, request: Request, statement: Statement) -> Prepared:
@@ -86,7 +108,7 @@ def _prepare_missing(session: SessionState, request: Request, statement: Stateme
             return known
     made = cache.under_way[key] = Signal()
     try:
-        return _recorded(session, session.catalog, reason, partial(_plan_and_store, session, request, statement))
+        return _counted(session, session.catalog, reason, partial(_plan_and_store, session, request, statement))
     finally:
         if cache.under_way.get(key) is made:
             del cache.under_way[key]
@@ -127,24 +149,33 @@ def _plan_and_store(
     return prepared
 
 
-def _recorded(
+def _counted(
     session: SessionState,
     catalog: CatalogSnapshot,
     reason: str,
     make: Callable[[RecordingCatalog, tuple[str, ...]], Prepared],
 ) -> Prepared:
-    """What `make` prepares over a recording of the catalog and the search path. A plan is counted under `reason`."""
-    names, settings, clock = session.names(), session.settings, session.instance.clock
-    recording, began_ns = RecordingCatalog(catalog, names.scope), clock.monotonic_ns()
+    """What `make` prepares over a recording of the catalog. A plan is counted under `reason`."""
+    clock = session.instance.clock
+    began_ns = clock.monotonic_ns()
+    prepared = _recorded(session, catalog, make)
+    if prepared.has_plan:
+        (prepared.origin or prepared).miss = reason
+        session.instance.telemetry.planned(reason, (clock.monotonic_ns() - began_ns) / 1e9)
+    return prepared
+
+
+def _recorded(
+    session: SessionState, catalog: CatalogSnapshot, make: Callable[[RecordingCatalog, tuple[str, ...]], T]
+) -> T:
+    """Call `make` with a recording of the catalog, and the search path."""
+    names, settings = session.names(), session.settings
+    recording = RecordingCatalog(catalog, names.scope)
     # The input functions of some types ask the settings for the catalog, as for '{t}'::regclass[].
     functions = CatalogFunctions(recording, names.path, settings)
     functions.access = names.access
     usual, settings.catalog_now = settings.catalog_now, lambda: functions
     try:
-        prepared = make(recording, names.path)
+        return make(recording, names.path)
     finally:
         settings.catalog_now = usual
-    if prepared.has_plan:
-        (prepared.origin or prepared).miss = reason
-        session.instance.telemetry.planned(reason, (clock.monotonic_ns() - began_ns) / 1e9)
-    return prepared

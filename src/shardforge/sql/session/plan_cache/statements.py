@@ -61,13 +61,8 @@ def prepare_statement(
     """
     kind = kind_of(statement.node)
     declared = tuple(declared_types)
+    types, domains = _below_domains(declared, catalog)
     if not is_planned(statement.node):
-        types, domains = _below_domains(declared, catalog)
-        query = carried_query(statement.node)
-        if query is not None and "$" in statement.text:
-            inner = replace(statement, node=query)
-            carried = prepare_statement(inner, declared, catalog, settings, search_path, variables=variables)
-            types, domains = list(carried.parameter_types), dict(carried.parameter_domains)
         return Prepared(
             statement,
             kind,
@@ -79,7 +74,6 @@ def prepare_statement(
             variables=variables,
             parameter_domains=domains,
         )
-    types, domains = _below_domains(declared, catalog)
     environment = BindEnvironment(
         catalog=catalog,
         search_path=search_path,
