@@ -163,6 +163,8 @@ async def _watched_statements(session: Session) -> list[Figures]:
 async def _plan(text: str, session: Session) -> list[str]:
     try:
         prepared = session.prepare(text)
+        if prepared is not None and prepared.gathered is not None:  # its plan has other parameters than its text
+            prepared = session.prepare_again(prepared)
     except DatabaseError as error:
         return [f"There is no plan without the statement's values and session: {error.message}"]
     if prepared is None or prepared.executable is None:

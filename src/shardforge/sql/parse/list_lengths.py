@@ -1,26 +1,114 @@
-"""Gives the lists of IN and ANY in a template one of a few lengths, so that longer and shorter ones share a plan.
+"""Takes the lengths of the lists of IN and ANY out of a template, so that longer and shorter ones share a plan. PURE.
 
-    id IN (4, 7, 9, 12, 20)  ->  id IN (4, 7, 9, 12, 20, 20, 20, 20)
+    gathered:  id IN (4, 7, 9, 12, 20)  ->  id IN (4, 20), and all five values beside it
+    padded:    id IN (4, 7, 9, 12, 20)  ->  id IN (4, 7, 9, 12, 20, 20, 20, 20)
 
-The last value is repeated up to a power of two, which changes no answer. PURE.
+The plan of a gathered list takes its values as one array. Where a plan needs the single values, the last one is
+repeated up to a power of two, which changes no answer.
 """
 
 from __future__ import annotations
 
 import re
+from collections import Counter
+from collections.abc import Iterator
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
-from shardforge.sql.parse.constants import Value
+from shardforge.sql.parse.constants import TEXT_SIZE_MAX, Value
 
 _LIST: Final = re.compile(
     r"""
-    (?: [\w")\]] \s++ in \s*+ \( | [=>] \s*+ (?:any|all) \s*+ \( \s*+ array \s*+ \[ ) \s*+
-    (?P<item> \0. (?:::\w++)? ) (?P<next> ,\s*+ (?P=item) ) (?P=next)+
+    (?: [\w")\]] \s++ in \s*+ \( | [=>] \s*+ (?P<array> any|all ) \s*+ \( \s*+ array \s*+ \[ ) \s*+
+    (?P<item> \0. (?:::\w++)? ) (?: (?P<next> ,\s*+ (?P=item) ) (?P=next)* )?
     (?= \s*+ \) | \s*+ \] (?:::\w++\[\])? \s*+ \) )
     """,
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
+_IN_MIN: Final = 3
+"""A shorter list of IN stays as it is written. The binder makes an equality of a single value."""
+_PARAMETERS_MAX: Final = 1000
+_PARAMETER: Final = re.compile(r"(?<![\w$\x80-\U0010ffff])\$([1-9][0-9]{0,3})(?![\w$.\x80-\U0010ffff])")
+_PLAIN: Final = re.compile(r"""(?>(?:[^'"$/;-]++|'[^'\\\0]*+'|"[^"\0]*+"|-(?!-)|/(?!\*))*)""")
+"""A template without comments, dollar quotes and escapes, in which no parameter stands between quotes."""
+
+
+class Lifted(NamedTuple):
+    """A statement's template, and what it has in the places of that."""
+
+    template: str
+    values: tuple[Value, ...]
+    lists: tuple[tuple[int, tuple[Value, ...]], ...] = ()
+    """The gathered lists: the first of each one's two places, and all its values."""
+    types: tuple[int, ...] | None = None
+    """The declared types, if the places are `$n`. Each value is then the index of one of the statement's parameters."""
+
+
+def _lists(template: str) -> Iterator[tuple[re.Match[str], int]]:
+    """The lists whose length means nothing, each with that length."""
+    for found in _LIST.finditer(template):
+        length = found[0].count("\0")
+        line = template[template.rfind("\n", 0, found.start()) + 1 : found.start()]
+        if (found["array"] or length >= _IN_MIN) and "--" not in line:  # the word IN may stand in a comment
+            yield found, length
+
+
+def gathered(template: str, values: tuple[Value, ...]) -> Lifted:
+    """The statement with two places for each of its lists."""
+    short, spans = _gathering(template)
+    if not spans:
+        return Lifted(template, values)
+    kept: list[Value] = []
+    lists, done = [], 0
+    for start, end in spans:
+        kept += (*values[done : start + 1], values[end - 1])
+        lists.append((len(kept) - 2, values[start:end]))
+        done = end
+    return Lifted(short, (*kept, *values[done:]), tuple(lists))
+
+
+@lru_cache(maxsize=1024)
+def _gathering(template: str) -> tuple[str, list[tuple[int, int]]]:
+    """The shorter template, and the range of each list among the values."""
+    pieces: list[str] = []
+    spans: list[tuple[int, int]] = []
+    done = literals = 0
+    for found, length in _lists(template):
+        literals += template.count("\0", done, found.end())
+        spans.append((literals - length, literals))
+        pieces += [template[done : found.end("item")], ",", found["item"]]
+        done = found.end()
+    return "".join([*pieces, template[done:]]), spans
+
+
+def gathered_parameters(text: str, types: tuple[int, ...]) -> Lifted | None:
+    """A statement with lists of `$n`, gathered and numbered anew; None if it has none, or is not plain."""
+    fits = len(text) <= TEXT_SIZE_MAX and text.count("$") <= _PARAMETERS_MAX and len(types) <= _PARAMETERS_MAX
+    return _gathered_parameters(text, types) if fits and "\0" not in text else None
+
+
+@lru_cache(maxsize=256)
+def _gathered_parameters(text: str, types: tuple[int, ...]) -> Lifted | None:
+    pieces = _PARAMETER.split(text)
+    indexes: tuple[Value, ...] = tuple([int(number) - 1 for number in pieces[1::2]])
+    template, uses = "\0p".join(pieces[::2]), Counter(indexes)
+    short = gathered(template, indexes)
+    if not short.lists or not _PLAIN.fullmatch(template) or uses.keys() != set(range(max(len(uses), len(types)))):
+        return None
+    types += (0,) * (len(uses) - len(types))
+    for _, members in short.lists:
+        if any(uses[index] > 1 or types[int(index)] != types[int(members[0])] for index in members):
+            return None
+    seconds = {place + 1 for place, _ in short.lists}  # a list of one value has it in both places
+    numbers: dict[tuple[Value, bool], int] = {}
+    new = [numbers.setdefault((index, place in seconds), len(numbers)) for place, index in enumerate(short.values)]
+    first, *others = short.template.split("\0p")
+    return Lifted(
+        first + "".join([f"${number + 1}{piece}" for number, piece in zip(new, others, strict=True)]),
+        tuple([index for index, _ in numbers]),
+        tuple([(new[place], members) for place, members in short.lists]),
+        tuple([types[int(index)] for index, _ in numbers]),
+    )
 
 
 def padded(template: str, values: tuple[Value, ...]) -> tuple[str, tuple[Value, ...]]:
@@ -35,11 +123,8 @@ def _padding(template: str) -> tuple[str, list[int]] | None:
     pieces: list[str] = []
     indexes: list[int] = []
     done = literals = 0
-    for found in _LIST.finditer(template):
-        length = found[0].count("\0")
-        missing = (1 << (length - 1).bit_length()) - length
-        line = template[template.rfind("\n", 0, found.start()) + 1 : found.start()]
-        if missing and "--" not in line:  # the word IN may stand in a comment
+    for found, length in _lists(template):
+        if missing := (1 << (length - 1).bit_length()) - length:
             before, literals = literals, literals + template.count("\0", done, found.end())
             indexes += [*range(before, literals), *[literals - 1] * missing]
             pieces += [template[done : found.end()], found["next"] * missing]

@@ -312,8 +312,7 @@ class Session(SessionState):
             return None
         if self.past is not None and not self.past.ready_now():
             return None
-        if prepared.constants is not None:
-            params = prepared.constants
+        params = prepared.arguments(params)
         if short is not None and self._reads_newest() and self.is_fresh(prepared):
             return selected(prepared.columns, short.rows_now(None, self.context_for(prepared), params))
         return self._run_within(prepared, executable, params)
@@ -374,8 +373,7 @@ class Session(SessionState):
                 if error.position:
                     error.position += prepared.statement.offset
                 raise
-        if prepared.constants is not None:
-            params = prepared.constants
+        params = prepared.arguments(params)
         context = self.context_for(prepared)
         past, short = self.past, executable.short
         brief = executable.one_row is not None  # it may be on no preemptible stack: `is_brief`

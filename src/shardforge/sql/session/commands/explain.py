@@ -88,7 +88,9 @@ def _planned(session: SessionState, prepared: Prepared, params: Sequence[Any]) -
     ((name, node),) = prepared.node.items()
     if name == "ExecuteStmt":
         target, values = executed(session, node, prepared.text)
-        return target, values if target.constants is None else target.constants
+        if target.gathered is not None:  # its plan has other parameters than its text
+            target = session.runner.prepare_again(target)
+        return target, target.arguments(values)
     if name in ("DeclareCursorStmt", "CreateTableAsStmt"):
         return _planned(session, _prepared(session, prepared, node["query"]), params)
     if "intoClause" in node:

@@ -6,8 +6,8 @@ import re
 from typing import Final
 
 from shardforge.scheduler.yielding import takes_long
-from shardforge.sql.parse.constants import Value, lift, trimmed
-from shardforge.sql.parse.list_lengths import padded
+from shardforge.sql.parse.constants import lift, trimmed
+from shardforge.sql.parse.list_lengths import Lifted, gathered, gathered_parameters, padded
 from shardforge.sql.parse.literal_rows import is_long_change, marked
 from shardforge.sql.parse.statements import LONG_TEXT, Statement
 from shardforge.sql.session.plan_cache import values_plans
@@ -30,6 +30,8 @@ class Request:
         """See `Prepared.part`."""
         self.lifts = lifts and not types
         """Whether its literals may become parameters."""
+        self.gathers = lifts and not part
+        """Whether its lists may change their lengths. The tree of a part cannot be made from another text."""
 
     def _significant(self) -> str:
         text = trimmed(self.text)
@@ -39,14 +41,29 @@ class Request:
         """The key of a plan that has the statement's own literals."""
         return self._significant(), self.types, self.part, scope
 
-    def lifted(self) -> tuple[str, tuple[Value, ...]] | None:
+    def lifted(self, session: SessionState) -> Lifted | None:
         """Its template and values, if it may share a plan with other values."""
-        found = lift(self._significant()) if self.lifts else None
-        return found if found is None or self.part else padded(found[0], found[1])
+        text = self._significant()
+        if self.gathers and "$1" in text:
+            listed = gathered_parameters(text, self.types)
+            if listed is not None:
+                return None if self._is_refused(session, listed) else listed
+        found = lift(text) if self.lifts else None
+        if found is None:
+            return None
+        lifted = gathered(found[0], found[1]) if self.gathers else Lifted(found[0], found[1])
+        if lifted.lists and self._is_refused(session, lifted):
+            template, values = padded(found[0], found[1])
+            return Lifted(template, values)
+        return lifted
 
-    def template_key(self, template: str, scope: object) -> tuple[object, ...]:
+    def _is_refused(self, session: SessionState, lifted: Lifted) -> bool:
+        form = session.instance.plans.forms.get(self.template_key(lifted, session.scope()))
+        return form is not None and form.kept is None and session.holds(form.dependencies)
+
+    def template_key(self, lifted: Lifted, scope: object) -> tuple[object, ...]:
         """The key of its template's form."""
-        return template, self.part, scope
+        return lifted.template, tuple([place for place, _ in lifted.lists]), lifted.types, self.part, scope
 
 
 def find(session: SessionState, request: Request) -> Prepared | None:
@@ -74,11 +91,11 @@ def _find(session: SessionState, request: Request) -> Prepared | None:
         short = marked(text)
         if short is not None:
             return values_plans.find(session, text, short)
-    lifted = request.lifted()
+    lifted = request.lifted(session)
     if lifted is None:
         return None
-    form = cache.forms.get(request.template_key(lifted[0], scope))
-    plan = None if form is None else form.plan_for(lifted[1])
+    form = cache.forms.get(request.template_key(lifted, scope))
+    plan = None if form is None else form.plan_for(lifted)
     if plan is None or not session.is_fresh(plan.prepared):
         return None
-    return plan.with_values(text, lifted[1], session.settings)
+    return plan.with_values(text, request.types, lifted, session.settings)

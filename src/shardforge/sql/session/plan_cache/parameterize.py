@@ -12,21 +12,24 @@ input function takes; for any other value the statement is prepared from its own
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement, tree, walk
 from shardforge.sql.bind.expressions.casts import depends_on_now
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import Node, Statement, Value, kinds, literals, parse
 from shardforge.sql.parse.constants import INT4, INT8, NUMERIC, STRING, filled
+from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.plan.constants import constant_calls
 from shardforge.sql.plan.paths.indexed import needed_literals
 from shardforge.sql.session.commands.rules import rules_for
+from shardforge.sql.session.plan_cache.list_parameters import counted_from_end, with_arrays
 from shardforge.sql.session.plan_cache.literal_nodes import LiteralNodes
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.statements import planned
+from shardforge.sql.session.plan_cache.statements import UNKNOWN_TYPES, planned
 from shardforge.sql.session.plan_cache.templates import LIMIT_MIN, Conversion, Form, TemplatePlan
 from shardforge.sql.session.plan_cache.tree_equality import compare, folded
 from shardforge.sql.types import oids
@@ -51,32 +54,45 @@ def prepare(
     session: SessionState, request: Request, statement: Statement, catalog: RecordingCatalog, path: tuple[str, ...]
 ) -> Prepared | None:
     """A planned statement with parameters for its literals, and cached so; None when they must stay in its text."""
-    lifted, settings, forms = request.lifted(), session.settings, session.instance.plans.forms
-    if lifted is None or rules_for(catalog, statement.node, path, replica=settings.replica) is not None:
+    lifted = request.lifted(session)
+    if lifted is None or rules_for(catalog, statement.node, path, replica=session.settings.replica) is not None:
         return None
-    template, values = lifted
-    key = request.template_key(template, catalog.dependencies.scope)
+    plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
+    if plan is None and lifted.lists and (lifted := request.lifted(session)) and not lifted.lists:  # now it is padded
+        plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
+    if plan is None or lifted is None:
+        return None
+    return plan.with_values(statement.text, request.types, lifted, session.settings)
+
+
+def _shared_plan(session: SessionState, request: Request, attempt: Parameterization) -> TemplatePlan | None:
+    lifted, dependencies, forms = attempt.lifted, attempt.catalog.dependencies, session.instance.plans.forms
+    key = request.template_key(lifted, dependencies.scope)
     form = forms.get(key)
-    if form is not None and form.kept is None and not form.dependencies.broken_by(session.catalog):
+    if form is not None and form.kept is None and session.holds(form.dependencies):
         return None
-    plan = None if form is None else form.plan_for(values)
-    if plan is None or not session.is_fresh(plan.prepared):
-        is_padded = not request.part and len(literals(statement.text)) != len(values)
-        general = parse(filled(template, values))[0] if is_padded else statement
-        try:
-            found = Parameterization(general, template, values, catalog, settings, path).plan()
-        except (QueryError, RecursionError, _DependsOnNowError):
-            return None  # that says nothing of other values, and the statement's own text gives an error its position
-        if found is None:
-            forms.put(key, Form(None, catalog.dependencies))
-            return None
-        (new, plan), form = found, forms.get(key)
-        if form is None or (form.kept, form.limits) != (new.kept, new.limits):
-            form = new
-            forms.put(key, form)
-        plan.prepared.part = request.part
-        form.add(values, plan)
-    return plan.with_values(statement.text, values, settings)
+    plan = None if form is None else form.plan_for(lifted)
+    if plan is not None and session.is_fresh(plan.prepared):
+        return plan
+    try:
+        if lifted.types is not None:
+            found = replace(attempt, statement=parse(lifted.template)[0]).plan_of_parameters(lifted.types)
+        elif lifted.lists or (request.gathers and len(literals(attempt.statement.text)) != len(lifted.values)):
+            found = replace(attempt, statement=parse(filled(lifted.template, lifted.values))[0]).plan()
+        else:
+            found = attempt.plan()
+    except (QueryError, RecursionError, _DependsOnNowError):
+        return None  # that says nothing of other values, and the statement's own text gives an error its position
+    if found is None:
+        forms.put(key, Form(None, dependencies))
+        return None
+    (new, plan), form = found, forms.get(key)
+    if form is None or (form.kept, form.limits) != (new.kept, new.limits):
+        form = new
+        forms.put(key, form)
+    plan.prepared.part = request.part
+    form.add(lifted, plan)
+    return plan
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,11 +100,15 @@ class Parameterization:
     """One attempt at turning the literals of a statement into parameters."""
 
     statement: Statement
-    template: str
-    values: tuple[Value, ...]
+    lifted: Lifted
     catalog: RecordingCatalog
     settings: Settings
     search_path: tuple[str, ...]
+
+    @property
+    def values(self) -> tuple[Value, ...]:
+        """The literals of the statement."""
+        return self.lifted.values
 
     def _environment(self, types: list[int | None], kept: set[int] | None) -> BindEnvironment:
         return BindEnvironment(
@@ -99,6 +119,20 @@ class Parameterization:
             text=self.statement.text,
             kept_literals=kept,
         )
+
+    def plan_of_parameters(self, types: tuple[int, ...]) -> tuple[Form, TemplatePlan] | None:
+        """As `plan`, for a statement that has parameters of these types already. Its literals all stay."""
+        if any(oid in DOMAIN_OIDS for oid in types):
+            return None
+        environment = self._environment([None if oid in UNKNOWN_TYPES else oid for oid in types], None)
+        bound = with_arrays(bind_statement(self.statement.node, environment), self.lifted)
+        # ON CONFLICT keeps parameters where no walk finds them.
+        if bound is None or environment.parameter_domains or walk.has(bound, tree.Insert):
+            return None
+        prepared = planned(self.statement, counted_from_end(bound, len(types)), environment)
+        if prepared.executable is None or prepared.executable.plan.failure is not None:
+            return None
+        return Form((), self.catalog.dependencies), TemplatePlan(prepared, ())
 
     def plan(self) -> tuple[Form, TemplatePlan] | None:
         """A form that tells which literals stay, and the plan for any values of the others. Raises as binding does."""
@@ -135,7 +169,7 @@ class Parameterization:
         return None
 
     def _declared(self, kept: set[int]) -> list[int | None]:
-        declared = [_TYPES[kind] for kind in kinds(self.template)]
+        declared = [_TYPES[kind] for kind in kinds(self.lifted.template)]
         return [oids.TEXT if index in kept and known is None else known for index, known in enumerate(declared)]
 
     def _conversions(self, environment: BindEnvironment, negative: Mapping[int, bool]) -> tuple[Conversion, ...]:
@@ -168,7 +202,12 @@ class Parameterization:
         if walk.is_volatile(bound) and walk.has(bound, *_MATCHING):
             return None
         without_tree: Node = {next(iter(self.statement.node)): {}}
-        general = folded(bound, derived, len(self.values), limits)
+        listed = {place + offset for place, _ in self.lifted.lists for offset in (0, 1)}
+        if listed:
+            derived = tuple([one for one in derived if listed.isdisjoint(_parameters_in(one))])
+        general = with_arrays(folded(bound, derived, len(self.values), limits), self.lifted)
+        if general is None:
+            return None
         try:
             prepared = planned(Statement(without_tree, ""), general, environment)
             functions = tuple([compile_expression(expression, {}) for expression in derived])
@@ -177,6 +216,10 @@ class Parameterization:
         if prepared.executable is None or prepared.executable.plan.failure is not None:
             return None
         return TemplatePlan(prepared, conversions, functions)
+
+
+def _parameters_in(expression: tree.Expression) -> list[int]:
+    return [node.index for node in walk.nodes(expression) if isinstance(node, tree.Param)]
 
 
 _MATCHING = (tree.Sort, tree.Aggregate, tree.Distinct, tree.Window)

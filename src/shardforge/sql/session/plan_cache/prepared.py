@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -13,8 +13,10 @@ from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
+from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.tables_used import TableUse
+from shardforge.sql.types.values import Array
 from shardforge.statement_tallies import Tally
 
 PLAN_WEIGHT: Final = 100
@@ -63,6 +65,23 @@ class Prepared:
     """
     miss: str = ""
     """Why it had to be planned, until its tally has counted that."""
+    gathered: Lifted | None = None
+    """Where its plan takes lists of parameters as arrays: which of its own parameters make those of the plan."""
+
+    def arguments(self, params: Sequence[Any]) -> Sequence[Any]:
+        """What its executable runs with, for these values of its parameters.
+
+        A statement that is planned again while it runs gets a plan of its own text. So the given values stay in
+        their places, and a plan with gathered lists counts its parameters from the end.
+        """
+        if self.constants is not None:
+            return self.constants
+        if self.gathered is None:
+            return params
+        made = [params[int(index)] for index in self.gathered.values]
+        for place, members in self.gathered.lists:
+            made[place] = Array([params[int(index)] for index in members])
+        return [*params, *made]
 
     def for_statement(self, statement: Statement, constants: tuple[Any, ...] | None) -> Prepared:
         """Another statement that runs by this one's plan. It is a hot path, on which `replace` takes too long."""

@@ -122,10 +122,10 @@ def _miss(session: SessionState, request: Request, statement: Statement) -> tupl
     former: Dependencies | None = None
     if known := cache.plans.get(key):
         former = known.dependencies
-    elif statement.marked is None and (lifted := request.lifted()):
-        key = request.template_key(lifted[0], scope)
+    elif statement.marked is None and (lifted := request.lifted(session)):
+        key = request.template_key(lifted, scope)
         if form := cache.forms.get(key):
-            plan = form.plan_for(lifted[1])
+            plan = form.plan_for(lifted)
             if plan is None:
                 return key, "literals"
             former = plan.prepared.dependencies

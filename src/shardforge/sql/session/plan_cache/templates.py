@@ -12,12 +12,16 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.bind.expressions.casts import depends_on_now
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.parse import Statement, Value
+from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.types.registry import input_function
+from shardforge.sql.types.values import Array
 
 LIMIT_MIN: Final = 2
 """A smaller LIMIT stays in the plan, because the planner has rules for single rows."""
+_SIZE_FACTOR: Final = 4
+"""A plan suits a LIMIT or a list that is up to so many times as large, or as small, as the one it was made for."""
 _VARIANTS_MAX: Final = 64
 """Plans kept of one template."""
 
@@ -37,6 +41,13 @@ class Conversion:
         text = f"-{value}" if self.negative else value
         return input_function(self.type, settings)(text)
 
+    def apply_to_all(self, texts: Any, settings: Any) -> list[Any] | None:
+        """The values of a list's literals, which have no signs; None if one is no constant. Raises as `apply` does."""
+        if any(depends_on_now(self.type, text) for text in texts):
+            return None
+        read = input_function(self.type, settings)
+        return [read(text) for text in texts]
+
 
 @dataclass(frozen=True, slots=True)
 class TemplatePlan:
@@ -47,24 +58,47 @@ class TemplatePlan:
     derived: tuple[Function, ...] = ()
     """Further parameters, made from those of the literals."""
 
-    def with_values(self, text: str, values: tuple[Value, ...], settings: Any) -> Prepared | None:
-        """The statement of the same template with these literals; None when they have to be bound to be judged."""
-        constants: tuple[Any, ...] = values
-        if self.conversions or self.derived:
-            made: list[Any] = list(values)
-            try:
-                for conversion in self.conversions:
-                    value = made[conversion.index]
-                    if depends_on_now(conversion.type, value):
-                        return None
-                    made[conversion.index] = conversion.apply(value, settings)
-                if self.derived:
-                    given = _Given(made)
-                    made += [function((), given) for function in self.derived]
-            except DatabaseError:
+    def with_values(self, text: str, types: tuple[int, ...], lifted: Lifted, settings: Any) -> Prepared | None:
+        """Another statement of the template; None when its literals have to be bound to be judged."""
+        statement = Statement(self.prepared.node, text)
+        if lifted.types is not None:
+            return self._with_parameters(statement, types, lifted)
+        if not self.conversions and not self.derived and not lifted.lists:
+            return self.prepared.for_statement(statement, lifted.values)
+        try:
+            constants = self._constants(lifted, settings)
+        except DatabaseError:
+            return None
+        return None if constants is None else self.prepared.for_statement(statement, tuple(constants))
+
+    def _constants(self, lifted: Lifted, settings: Any) -> list[Any] | None:
+        made: list[Any] = list(lifted.values)
+        lists: dict[int, Any] = dict(lifted.lists)
+        for conversion in self.conversions:
+            index = conversion.index
+            if index in lists:
+                lists[index] = conversion.apply_to_all(lists[index], settings)
+                if lists[index] is None:
+                    return None
+            elif depends_on_now(conversion.type, made[index]):
                 return None
-            constants = tuple(made)
-        return self.prepared.for_statement(Statement(self.prepared.node, text), constants)
+            else:
+                made[index] = conversion.apply(made[index], settings)
+        for place, members in lists.items():
+            made[place] = Array(list(members))
+        if self.derived:
+            given = _Given(made)
+            made += [function((), given) for function in self.derived]
+        return made
+
+    def _with_parameters(self, statement: Statement, declared: tuple[int, ...], lifted: Lifted) -> Prepared:
+        made = self.prepared.for_statement(statement, None)
+        types: dict[Any, int] = dict(zip(lifted.values, made.parameter_types, strict=True))
+        for place, members in lifted.lists:
+            types.update(dict.fromkeys(members, made.parameter_types[place]))
+        made.parameter_types = tuple([types[index] for index in range(len(types))])
+        made.declared_types, made.gathered = declared, lifted
+        return made
 
 
 @dataclass(slots=True)
@@ -75,27 +109,39 @@ class Form:
     dependencies: Dependencies
     """While these hold, the same literals have to stay."""
     limits: tuple[int, ...] = ()
-    """The literals that are counts of LIMIT. A plan suits counts of about one size."""
-    plans: dict[tuple[Value, ...], TemplatePlan] = field(default_factory=dict)
+    """The literals that are counts of LIMIT."""
+    plans: dict[tuple[Value, ...], list[tuple[list[int], TemplatePlan]]] = field(default_factory=dict)
+    """Each comes with the counts of LIMIT and the lengths of the lists that it was made for."""
 
     def _key(self, values: tuple[Value, ...]) -> tuple[Value, ...]:
         if not self.kept and not self.limits:
             return ()
         key: list[Value] = [values[index] for index in self.kept or ()]
-        for index in self.limits:
-            count = int(values[index])
-            key.append(count if count < LIMIT_MIN else LIMIT_MIN + count.bit_length() // 2)
+        key += [min(int(values[index]), LIMIT_MIN) for index in self.limits]
         return tuple(key)
 
-    def plan_for(self, values: tuple[Value, ...]) -> TemplatePlan | None:
-        """The plan that these values need. It may be outdated."""
-        return self.plans.get(self._key(values))
+    def _sizes(self, lifted: Lifted) -> list[int]:
+        counts = [int(lifted.values[index]) for index in self.limits]
+        return counts + [max(len(members), 2) for _, members in lifted.lists]
 
-    def add(self, values: tuple[Value, ...], plan: TemplatePlan) -> None:
-        """Keep the plan that was made for these values."""
-        if len(self.plans) >= _VARIANTS_MAX:
+    def plan_for(self, lifted: Lifted) -> TemplatePlan | None:
+        """The plan that these values need. It may be outdated."""
+        for sizes, plan in self.plans.get(self._key(lifted.values), []):
+            if not sizes or _are_near(sizes, self._sizes(lifted)):
+                return plan
+        return None
+
+    def add(self, lifted: Lifted, plan: TemplatePlan) -> None:
+        """Keep the plan that was made for these values, in the place of any that was meant for them."""
+        if sum(map(len, self.plans.values())) >= _VARIANTS_MAX:
             self.plans.clear()
-        self.plans[self._key(values)] = plan
+        key, sizes = self._key(lifted.values), self._sizes(lifted)
+        others = [known for known in self.plans.get(key, []) if not _are_near(known[0], sizes)]
+        self.plans[key] = [(sizes, plan), *others]
+
+
+def _are_near(sizes: list[int], others: list[int]) -> bool:
+    return all(max(one, other) <= _SIZE_FACTOR * min(one, other) for one, other in zip(sizes, others, strict=True))
 
 
 class _Given:

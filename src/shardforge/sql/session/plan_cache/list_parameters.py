@@ -1,0 +1,73 @@
+"""Makes one array parameter of each list that `parse.list_lengths` has shortened, so that any length fits the plan."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.parse.list_lengths import Lifted
+from shardforge.sql.plan.paths.indexed import over_scan
+from shardforge.sql.types import oids
+
+_WIDENINGS: Final = {("int4", oids.INT2), ("int8", oids.INT2), ("int8", oids.INT4)}
+"""Casts that leave each value as it is, by their function and the type of its argument."""
+
+
+def with_arrays(bound: Any, lifted: Lifted) -> Any:
+    """The tree in which the first parameter of each list is an array of all its values; None if a list must stay."""
+    if not lifted.lists:
+        return bound
+    parts = list(walk.nodes(bound))
+    lengths = {place: len(members) for place, members in lifted.lists}
+    arrays: dict[int, tree.Param] = {}
+    for part in parts:
+        if not isinstance(part, tree.ScalarArrayOp):
+            continue
+        array = part.array
+        while isinstance(array, tree.ArrayCast | tree.Relabel):
+            array = array.arg
+        if not isinstance(array, tree.ArrayExpr) or array.nested or len(array.elements) != 2:
+            continue
+        first, second = map(_parameter_in, array.elements)
+        if first in lengths and second == first + 1 and not _may_match_index(part.left, parts):
+            arrays[id(array)] = tree.Param(first, array.type, array.typmod, lengths[first])
+    general = walk.replaced(bound, arrays)
+    places = {place + offset for place in lengths for offset in (0, 1)}
+    left = [part for part in walk.nodes(general) if isinstance(part, tree.Param) and part.index in places]
+    return general if {part.index for part in left} == lengths.keys() and all(part.expected for part in left) else None
+
+
+def _parameter_in(element: tree.Expression) -> int:
+    """The index of the parameter whose very value the element has; -1 if there is none."""
+    match element:
+        case tree.Param(index=index):
+            return index
+        case tree.Relabel(arg=arg):
+            return _parameter_in(arg)
+        case tree.Call(proc=proc, name=name, args=(arg,)) if proc < FIRST_USER_OID and (name, arg.type) in _WIDENINGS:
+            return _parameter_in(arg)
+    return -1
+
+
+def _may_match_index(left: tree.Expression, parts: Sequence[Any]) -> bool:
+    """Whether the single values of a list over `left` could be needed to find a partial or computed index."""
+    scans = [part for part in parts if isinstance(part, tree.Scan)]
+    named: set[tree.ColumnId] = set()
+    for scan in scans:
+        for index in scan.table.indexes:
+            if index.predicate is not None:
+                named |= walk.references(over_scan(scan, index.predicate))
+            keys = [over_scan(scan, key.expression) for key in index.columns if key.expression is not None]
+            named |= walk.references([key for key in keys if walk.has(key, tree.ScalarArrayOp)])
+    columns = walk.references(left)
+    is_stored = columns <= {column for scan in scans for column, _ in scan.columns}
+    return bool(named & columns if is_stored else named)  # a column of a view or subquery may stand for any
+
+
+def counted_from_end(bound: Any, count: int) -> Any:
+    """The tree of a plan whose `count` parameters come behind any number of others; see `Prepared.arguments`."""
+    found = (part for part in walk.nodes(bound) if isinstance(part, tree.Param))
+    moved = {id(part): tree.Param(part.index - count, part.type, part.typmod, part.expected) for part in found}
+    return walk.replaced(bound, moved)
