@@ -9,7 +9,10 @@ from random import Random
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.session.plan_cache.recording import _RecordingMap
+from shardforge.sql.routines.calls import Bodies
+from shardforge.sql.routines.fragments import value_of
+from shardforge.sql.session.plan_cache.cache import PlanCache
+from shardforge.sql.session.plan_cache.recording import RecordingCatalog, _RecordingMap
 from shardforge.sql.session.plan_cache.shared_plans import _recorded
 from tests.inprocess import run, run_text
 from tests.sim.mutation import mutated
@@ -33,6 +36,12 @@ CREATE VIEW v AS SELECT id, n FROM t
 CREATE FUNCTION f(bigint) RETURNS bigint LANGUAGE sql AS 'SELECT $1 + sum(n) FROM t'
 CREATE FUNCTION g() RETURNS text LANGUAGE plpgsql AS 'DECLARE r t; BEGIN SELECT * INTO r FROM t; RETURN r; END'
 CREATE FUNCTION twice() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.n := 2 * NEW.n; RETURN NEW; END'
+CREATE TYPE pair AS (a int, b mood)
+CREATE TABLE w AS SELECT ROW(1, 'sad')::pair p
+CREATE FUNCTION h(n int) RETURNS text LANGUAGE plpgsql AS 'DECLARE s small := n + 3; BEGIN RETURN f(n); END'
+CREATE FUNCTION k() RETURNS text LANGUAGE plpgsql AS 'DECLARE y shape.y%TYPE := 1.5; BEGIN RETURN y; END'
+CREATE FUNCTION l(r shape) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT pg_typeof(r.y)::text); END'
+CREATE FUNCTION e(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1'
 CREATE POLICY few ON t TO staff USING (id < 3)
 INSERT INTO t SELECT g, g FROM generate_series(1, 5) g
 INSERT INTO u SELECT g, g, g FROM generate_series(1, 5) g
@@ -54,6 +63,15 @@ CREATE TRIGGER twice BEFORE INSERT ON p1 FOR EACH ROW EXECUTE FUNCTION twice() |
 CREATE RULE never AS ON DELETE TO t DO INSTEAD NOTHING | DROP RULE never ON t
 CREATE TABLE early.u AS SELECT 1 id, 1 t, 99 n | DROP TABLE early.u
 CREATE TEMP TABLE t AS SELECT 1 id, 77 n | DISCARD TEMP
+CREATE TEMP TABLE shape (y text, x text) | DISCARD TEMP
+CREATE TEMP TABLE pg_am () | DISCARD TEMP
+CREATE TEMP TABLE heir () INHERITS (u); INSERT INTO heir VALUES (1, 1, 1) | DISCARD TEMP
+CREATE DOMAIN pg_temp.small AS text | DISCARD TEMP
+CREATE DOMAIN early.small AS numeric(3, 1) | DROP DOMAIN early.small
+ALTER TYPE pair ADD ATTRIBUTE c int | ALTER TYPE pair DROP ATTRIBUTE c
+CREATE OR REPLACE FUNCTION e(int) RETURNS int LANGUAGE sql AS 'SELECT -$1' | ALTER FUNCTION e STRICT
+CREATE OPERATOR - (FUNCTION = length, RIGHTARG = text) | DROP OPERATOR - (NONE, text)
+CREATE INDEX few ON t (id) WHERE n IN (1, 2, 3) | DROP INDEX few
 CREATE TEMP TABLE scratch () | DISCARD TEMP
 CREATE OR REPLACE VIEW v AS SELECT id, -n n FROM t | CREATE OR REPLACE VIEW v AS SELECT id, n FROM t
 CREATE FUNCTION f(int) RETURNS text LANGUAGE sql AS $$SELECT 'closer'$$ | DROP FUNCTION f(int)
@@ -72,22 +90,28 @@ ANALYZE t | ANALYZE u""".splitlines()
 ]
 """Each change, and one that takes it back."""
 
-STATEMENTS = """SELECT @ * FROM t WHERE id = #
-SELECT @ * FROM t JOIN u ON u.t = t.id WHERE u.n IN (#, #, #)
-SELECT @ * FROM u
-SELECT @ * FROM v WHERE n < #
-SELECT @ count(*) FROM t WHERE m = 'sad'
-SELECT @ * FROM p
-SELECT @ f(#), g()
-SELECT @ '{shape}'::regclass[]::text, $$not lifted$$
-SELECT @ '{"(1,2)"}'::shape[], '2020-01-0#'::timestamptz
-SELECT @ json_populate_record(NULL::shape, '{"y": #}')
-INSERT @ INTO t (id, n) VALUES (9, #) RETURNING *
-INSERT @ INTO p VALUES (#, #) RETURNING *
-UPDATE @ u SET n = n + #, t = t + # WHERE id = 3 RETURNING *
-DELETE @ FROM t WHERE id = # RETURNING id
-DECLARE c CURSOR FOR SELECT @ * FROM t WHERE n > #; FETCH ALL FROM c""".splitlines()
-"""A comment of its own takes the place of @ where a statement must be planned anew, and a digit that of #."""
+STATEMENTS = """SELECT * FROM t WHERE id = #
+SELECT * FROM t JOIN u ON u.t = t.id WHERE u.n IN (#, #, #)
+SELECT * FROM u
+SELECT * FROM v WHERE n < #
+SELECT count(*) FROM t WHERE m = 'sad'
+SELECT * FROM p
+SELECT h(#), e(#)
+SELECT k(), l(ROW(#, #))
+SELECT #::small, count(*) FROM pg_am
+SELECT p, to_json(p), (p).* FROM w
+SELECT - 'abc'::text
+SELECT * FROM t WHERE n IN (&) OR id = ANY (ARRAY[&])
+SELECT f(#), g()
+SELECT '{shape}'::regclass[]::text, $$not lifted$$
+SELECT '{"(1,2)"}'::shape[], '2020-01-0#'::timestamptz
+SELECT json_populate_record(NULL::shape, '{"y": #}')
+INSERT INTO t (id, n) VALUES (9, #) RETURNING *
+INSERT INTO p VALUES (#, #) RETURNING *
+UPDATE u SET n = n + #, t = t + # WHERE id = 3 RETURNING *
+DELETE FROM t WHERE id = # RETURNING id
+DECLARE c CURSOR FOR SELECT * FROM t WHERE n > #; FETCH ALL FROM c""".splitlines()
+"""A digit takes the place of #, and a list of digits that of &."""
 
 
 async def answer(session, text):
@@ -102,27 +126,39 @@ async def answer(session, text):
         await run(session, "ROLLBACK TO before")
 
 
+async def fresh_answer(session, text):
+    """The same without any kept plan or body."""
+    kept = session.instance.plans, session.routines._bodies
+    session.instance.plans, session.routines._bodies = PlanCache(0), Bodies()
+    try:
+        return await answer(session, text)
+    finally:
+        session.instance.plans, session.routines._bodies = kept
+
+
 async def change(session, text):
     """Begin a transaction with a change, or without it if it does not fit the schema of the moment."""
     await run(session, "BEGIN")
     try:
-        await run(session, text)
+        for part in text.split("; "):
+            await run(session, part)
     except DatabaseError:
         await run(session, "ROLLBACK AND CHAIN")
 
 
-def play(seed, changes=CHANGES, statements=STATEMENTS):
+def play(seed, changes=CHANGES, statements=STATEMENTS, rounds=ROUNDS):
     chance, made, counts = Random(seed), Counter(), Counter()
 
     async def compare(session):
         await run(session, f"SET LOCAL ROLE {chance.choice(['clerk', 'NONE', 'NONE'])}")
         for form in chance.choices(statements, k=5):
-            text = "".join(str(chance.randint(1, 5)) if letter == "#" else letter for letter in form)
+            listed = form.replace("&", ", ".join("#" * chance.randint(1, 9)))
+            text = "".join(str(chance.randint(1, 5)) if letter == "#" else letter for letter in listed)
             telemetry = session.instance.telemetry
             misses = telemetry.plan_cache_misses_total
-            kept = await answer(session, text.replace("@", ""))
+            kept = await answer(session, text)
             counts["kept" if telemetry.plan_cache_misses_total == misses else "planned"] += 1
-            assert kept == await answer(session, text.replace("@", f"/* {counts.total()} */")), f"a wrong plan: {text}"
+            assert kept == await fresh_answer(session, text), f"a wrong plan: {text}"
             assert kept[0] != "XX000", kept
 
     async def scene(cluster: Cluster):
@@ -131,7 +167,7 @@ def play(seed, changes=CHANGES, statements=STATEMENTS):
             await run(sessions[0], text)
         for session in sessions:
             await run(session, "SET search_path = early, public")
-        for _ in range(ROUNDS):
+        for _ in range(rounds):
             changer, reader, number = chance.choice(sessions), chance.choice(sessions), chance.randrange(len(changes))
             await change(changer, changes[number][made[number] % 2])
             await compare(changer)
@@ -153,7 +189,31 @@ def test_a_kept_plan_answers_as_a_fresh_one(seed):
     assert play(seed)["kept"] > ROUNDS // 2
 
 
+@pytest.mark.parametrize(
+    ("changed", "asked"),
+    [
+        (("DISCARD TEMP",), ("FROM u", "pg_am", "::shape", "t WHERE id")),
+        (("FUNCTION f", "FUNCTION e", "ALTER DOMAIN", "shape ALTER"), ("h(#)", "k()")),
+        (("ALTER TYPE", "early.small", "OPERATOR"), ("FROM w", "::small", "'abc'")),
+    ],
+    ids=["temporary objects", "bodies", "types"],
+)
+def test_a_kept_plan_follows_the_changes_of_one_kind(changed, asked):
+    changes = [one for one in CHANGES if any(word in " ".join(one) for word in changed)]
+    assert play(1, changes, [one for one in STATEMENTS if any(word in one for word in asked)], rounds=16)["kept"]
+
+
 MUTANTS = {
+    "an expression of a body is kept for good": (
+        (value_of, "not frame.host.holds(plan.dependencies)", "False"),
+        "CREATE FUNCTION f(int)",
+        "h(#)",
+    ),
+    "a temporary table hides nothing": (
+        (RecordingCatalog.relation, "names.add(name)", "names.discard(name)"),
+        "CREATE TEMP TABLE t ",
+        "* FROM t WHERE id",
+    ),
     "a name that was not found is forgotten": (
         (
             _RecordingMap.get,

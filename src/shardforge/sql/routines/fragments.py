@@ -127,7 +127,11 @@ def _prepare_query(frame: Frame, fragment: Fragment, statement: Statement) -> Qu
 async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = ANY_TYPE) -> tuple[Any, int]:
     """(value, type) of an expression; of `target`'s type unless it takes a query."""
     plan = fragment.plan
-    if plan is None or not frame.host.holds(plan.dependencies) or (plan.shapes and not _fits(plan.shapes, frame.values)):
+    if (
+        plan is None
+        or not frame.host.holds(plan.dependencies)
+        or (plan.shapes and not _fits(plan.shapes, frame.values))
+    ):
         plan = fragment.plan = _prepare_value(frame, fragment, target)
     if type(plan) is Value:
         if plan.needs and frame.host.access is not None:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from shardforge.sql.catalog.descriptors import Schema
 from shardforge.sql.catalog.privileges import Access, access_of, rights_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
-from shardforge.sql.session.settings.search_path import is_long, names_in
+from shardforge.sql.session.settings.search_path import is_long, names_in, schemas_of
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -18,7 +19,7 @@ _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
 class Names:
     """A catalog, seen by one user."""
 
-    __slots__ = ("access", "catalog", "path", "scope", "settings_version", "temporary", "version")
+    __slots__ = ("access", "catalog", "path", "scope", "settings_version", "shared", "temporary", "version")
 
     def __init__(
         self,
@@ -27,7 +28,7 @@ class Names:
         path: tuple[str, ...],
         access: Access | None,
         *,
-        temporary: bool,
+        temporary: Schema | None,
     ) -> None:
         self.catalog = catalog
         self.version: int = catalog.version
@@ -39,7 +40,9 @@ class Names:
         self.access = access
         """The limits of the user; None: there are none."""
         self.temporary = temporary
-        """Whether the session has temporary objects."""
+        """The session's temporary schema, once it has one."""
+        self.shared: Names | None = None
+        """The names without that schema, if it holds nothing but relations."""
 
 
 def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> Names:
@@ -57,5 +60,11 @@ def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> N
     searched = catalog.session_path(tuple(path), session_id)
     if access is not None:
         access.path = searched
-    temporary = catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session_id}") is not None
-    return Names(catalog, settings, searched, access, temporary=temporary)
+    own = catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session_id}")
+    made = Names(catalog, settings, searched, access, temporary=own)
+    if own is None or catalog.sources((own.name,)):
+        return made
+    if own.id not in schemas_of(catalog.routines, catalog.user_types, catalog.objects):
+        common = tuple([name for name in searched if name != own.name])
+        made.shared = Names(catalog, settings, common, access, temporary=None)
+    return made

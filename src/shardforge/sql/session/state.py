@@ -134,7 +134,11 @@ class SessionState(Process):
         """Whether the objects and the settings are still those that something was bound to."""
         names = self.names()
         if dependencies.scope != names.scope:
-            return False
+            shared, own = names.shared, names.temporary
+            if shared is None or own is None or dependencies.scope != shared.scope:
+                return False
+            if dependencies.touches(names.catalog, own):
+                return False
         return dependencies.checked == names.version or not dependencies.broken_by(names.catalog)
 
     def is_fresh(self, prepared: Prepared) -> bool:

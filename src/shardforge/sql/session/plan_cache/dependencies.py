@@ -5,7 +5,7 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Any, Final
 
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Schema, Table
 from shardforge.sql.catalog.routines import RoutineIndex
 from shardforge.sql.catalog.snapshot import MAPS, SETS, CatalogSnapshot
 from shardforge.sql.catalog.statistics import TableStatistics
@@ -34,6 +34,8 @@ class Dependencies:
         self.listed: dict[str, object] = {}
         """The maps that were read whole."""
         self.statistics: dict[int, tuple[Table, TableStatistics | None]] = {}
+        self.names: set[str] = set()
+        """The names of relations and types that were looked for, in whichever schema."""
         self.complete = True
         """False if some look-ups were not recorded. Any DDL then ends the plan."""
         self._sets = [getattr(catalog, name) for name in _WHOLE]
@@ -50,6 +52,14 @@ class Dependencies:
                 return STATISTICS
         self.checked = catalog.version
         return ""
+
+    def touches(self, catalog: CatalogSnapshot, temporary: Schema) -> bool:
+        """Whether the plan might have become another one with this temporary schema in its search path."""
+        if ("_schemas", temporary.id) in self.entries or "_schemas" in self.listed:
+            return True
+        if ("_schema_names", temporary.name) in self.entries or ("_schema_names", "pg_temp") in self.entries:
+            return True
+        return any(catalog.relation_in(temporary, name) is not None for name in self.names)
 
     def _has_same_definitions(self, catalog: CatalogSnapshot) -> bool:
         return (

@@ -41,24 +41,24 @@ class Request:
         """The key of a plan that has the statement's own literals."""
         return self._significant(), self.types, self.part, scope
 
-    def lifted(self, session: SessionState) -> Lifted | None:
+    def lifted(self, session: SessionState, scope: object) -> Lifted | None:
         """Its template and values, if it may share a plan with other values."""
         text = self._significant()
         if self.gathers and "$1" in text:
             listed = gathered_parameters(text, self.types)
             if listed is not None:
-                return None if self._is_refused(session, listed) else listed
+                return None if self._is_refused(session, listed, scope) else listed
         found = lift(text) if self.lifts else None
         if found is None:
             return None
         lifted = gathered(found[0], found[1]) if self.gathers else Lifted(found[0], found[1])
-        if lifted.lists and self._is_refused(session, lifted):
+        if lifted.lists and self._is_refused(session, lifted, scope):
             template, values = padded(found[0], found[1])
             return Lifted(template, values)
         return lifted
 
-    def _is_refused(self, session: SessionState, lifted: Lifted) -> bool:
-        form = session.instance.plans.forms.get(self.template_key(lifted, session.scope()))
+    def _is_refused(self, session: SessionState, lifted: Lifted, scope: object) -> bool:
+        form = session.instance.plans.forms.get(self.template_key(lifted, scope))
         return form is not None and form.kept is None and session.holds(form.dependencies)
 
     def template_key(self, lifted: Lifted, scope: object) -> tuple[object, ...]:
@@ -80,7 +80,13 @@ def _find(session: SessionState, request: Request) -> Prepared | None:
         command = cache.commands.get((text, request.types, session.database))
         if command is not None:
             return command
-    scope = session.names().scope
+    names = session.names()
+    found = None if names.shared is None else _find_in(session, request, names.shared.scope)
+    return found or _find_in(session, request, names.scope)
+
+
+def _find_in(session: SessionState, request: Request, scope: object) -> Prepared | None:
+    cache, text = session.instance.plans, request.text
     known = cache.plans.get(request.text_key(scope))
     if known is not None and session.is_fresh(known):
         # Comments often name the request that a statement serves, and monitoring must not show another one's.
@@ -90,8 +96,8 @@ def _find(session: SessionState, request: Request) -> Prepared | None:
             takes_long()  # or its first rows would be read twice
         short = marked(text)
         if short is not None:
-            return values_plans.find(session, text, short)
-    lifted = request.lifted(session)
+            return values_plans.find(session, text, short, scope)
+    lifted = request.lifted(session, scope)
     if lifted is None:
         return None
     form = cache.forms.get(request.template_key(lifted, scope))

@@ -54,11 +54,12 @@ def prepare(
     session: SessionState, request: Request, statement: Statement, catalog: RecordingCatalog, path: tuple[str, ...]
 ) -> Prepared | None:
     """A planned statement with parameters for its literals, and cached so; None when they must stay in its text."""
-    lifted = request.lifted(session)
+    scope = catalog.dependencies.scope
+    lifted = request.lifted(session, scope)
     if lifted is None or rules_for(catalog, statement.node, path, replica=session.settings.replica) is not None:
         return None
     plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
-    if plan is None and lifted.lists and (lifted := request.lifted(session)) and not lifted.lists:  # now it is padded
+    if plan is None and lifted.lists and (lifted := request.lifted(session, scope)) and not lifted.lists:  # padded
         plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
     if plan is None or lifted is None:
         return None

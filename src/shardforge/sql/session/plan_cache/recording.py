@@ -6,11 +6,12 @@ the binder, needs no care. A name that was not found counts too, because a later
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, ValuesView
+from collections.abc import Iterator, Mapping, Sequence, ValuesView
 from typing import Any
 
-from shardforge.sql.catalog.descriptors import Sequence, Table
-from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot, Relation
 from shardforge.sql.catalog.statistics import TableStatistics
 from shardforge.sql.session.plan_cache.dependencies import MAP_OF, SETS_OF_MAPS, Dependencies
 
@@ -62,13 +63,23 @@ class RecordingCatalog(CatalogSnapshot):
             setattr(self, name, recording)
         self._parts = self._referrers = None  # both are derived from the maps, and would hide that they are read
 
+    def relation(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> Relation | None:
+        """The name is noted, because a temporary relation could hide what is found."""
+        self.dependencies.names.add(name)
+        return super().relation(schema, name, search_path)
+
+    def user_type(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> int:
+        """The name is noted, because the row type of a temporary relation could hide what is found."""
+        self.dependencies.names.add(name)
+        return super().user_type(schema, name, search_path)
+
     def statistics_of(self, table: Table) -> TableStatistics | None:
         """The statistics by which the plan estimates a table."""
         found = self.statistics.of(table)
         self.dependencies.statistics[table.id] = table, found
         return found
 
-    def identity_sequence(self, table_id: int, attnum: int) -> Sequence | None:
+    def identity_sequence(self, table_id: int, attnum: int) -> SequenceDescriptor | None:
         """The search reads all sequences. But a column has only one, so the others do not matter."""
         found = self._snapshot.identity_sequence(table_id, attnum)
         return None if found is None else self.sequence_by_id(found.id)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from shardforge.errors import QueryError
+from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
 from shardforge.shard.waiting import Signal
 from shardforge.sql.bind.environment import BindEnvironment, Variables
@@ -16,6 +17,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import Statement, checked
 from shardforge.sql.routines.variables import Meaning
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
+from shardforge.sql.session.names import Names
 from shardforge.sql.session.plan_cache import parameterize, values_plans
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
@@ -71,7 +73,7 @@ def prepare_unshared(
             variables.read_again(recording)
         return made
 
-    prepared = _counted(session, catalog, "unshared" if variables is None else "routine", make)
+    prepared = _counted(session, session.names(), catalog, "unshared" if variables is None else "routine", make)
     query = carried_query(statement.node)
     if query is not None and "$" in statement.text and "ExecuteStmt" not in query:
         part = "query" if prepared.kind == "declarecursorstmt" else None
@@ -87,7 +89,7 @@ def record(session: SessionState, bind: Callable[[BindEnvironment], T]) -> tuple
     def make(catalog: RecordingCatalog, path: tuple[str, ...]) -> tuple[T, Dependencies]:
         return bind(BindEnvironment(catalog=catalog, search_path=path, settings=session.settings)), catalog.dependencies
 
-    return _recorded(session, session.catalog, make)
+    return _recorded(session, session.names(), session.catalog, make)
 
 
 def _prepare_missing(session: SessionState, request: Request, statement: Statement) -> Prepared:
@@ -97,32 +99,53 @@ def _prepare_missing(session: SessionState, request: Request, statement: Stateme
         if prepared.kind in _COMMANDS and len(text) <= COMMAND_TEXT_MAX:
             cache.commands.put((text, request.types, session.database), prepared)
         return prepared
-    if request.lifts and statement.marked and (known := values_plans.find(session, statement.text, statement.marked)):
-        session.instance.telemetry.plan_cache_hits_total += 1
-        return known
+    names = session.names()
+    if request.lifts and statement.marked:
+        for seen in filter(None, (names.shared, names)):
+            if known := values_plans.find(session, statement.text, statement.marked, seen.scope):
+                session.instance.telemetry.plan_cache_hits_total += 1
+                return known
     takes_long()  # a plan that is only tried would be thrown away after one slice
-    key, reason = _miss(session, request, statement)
+    if names.shared is not None:
+        with suppress(DatabaseError):  # the statement may name a temporary table
+            prepared = _plan_once(session, request, statement, shared=True)
+            if session.is_fresh(prepared):
+                return prepared
+    return _plan_once(session, request, statement, shared=False)
+
+
+def _plan_once(session: SessionState, request: Request, statement: Statement, *, shared: bool) -> Prepared:
+    """Make the plan, or wait for whoever is making it. `shared`: as if the session had no temporary schema."""
+
+    def names() -> Names:
+        own = session.names()
+        return (own.shared or own) if shared else own
+
+    cache = session.instance.plans
+    key, reason = _miss(session, request, statement, names().scope)
     if key in cache.under_way and may_wait():
         wait_here(cache.under_way[key].wait())
         if known := find(session, request):
             return known
     made = cache.under_way[key] = Signal()
     try:
-        return _counted(session, session.catalog, reason, partial(_plan_and_store, session, request, statement))
+        return _counted(
+            session, names(), session.catalog, reason, partial(_plan_and_store, session, request, statement)
+        )
     finally:
         if cache.under_way.get(key) is made:
             del cache.under_way[key]
         made.send()
 
 
-def _miss(session: SessionState, request: Request, statement: Statement) -> tuple[object, str]:
+def _miss(session: SessionState, request: Request, statement: Statement, scope: object) -> tuple[object, str]:
     """The key under which the statement's plan is expected, and why the cache has none that suits."""
-    cache, scope = session.instance.plans, session.names().scope
+    cache = session.instance.plans
     key = (request.lifts and statement.marked and values_plans.key(statement.marked, scope)) or request.text_key(scope)
     former: Dependencies | None = None
     if known := cache.plans.get(key):
         former = known.dependencies
-    elif statement.marked is None and (lifted := request.lifted(session)):
+    elif statement.marked is None and (lifted := request.lifted(session, scope)):
         key = request.template_key(lifted, scope)
         if form := cache.forms.get(key):
             plan = form.plan_for(lifted)
@@ -151,6 +174,7 @@ def _plan_and_store(
 
 def _counted(
     session: SessionState,
+    names: Names,
     catalog: CatalogSnapshot,
     reason: str,
     make: Callable[[RecordingCatalog, tuple[str, ...]], Prepared],
@@ -158,7 +182,7 @@ def _counted(
     """What `make` prepares over a recording of the catalog. A plan is counted under `reason`."""
     clock = session.instance.clock
     began_ns = clock.monotonic_ns()
-    prepared = _recorded(session, catalog, make)
+    prepared = _recorded(session, names, catalog, make)
     if prepared.has_plan:
         (prepared.origin or prepared).miss = reason
         session.instance.telemetry.planned(reason, (clock.monotonic_ns() - began_ns) / 1e9)
@@ -166,10 +190,13 @@ def _counted(
 
 
 def _recorded(
-    session: SessionState, catalog: CatalogSnapshot, make: Callable[[RecordingCatalog, tuple[str, ...]], T]
+    session: SessionState,
+    names: Names,
+    catalog: CatalogSnapshot,
+    make: Callable[[RecordingCatalog, tuple[str, ...]], T],
 ) -> T:
     """Call `make` with a recording of the catalog, and the search path."""
-    names, settings = session.names(), session.settings
+    settings = session.settings
     recording = RecordingCatalog(catalog, names.scope)
     # The input functions of some types ask the settings for the catalog, as for '{t}'::regclass[].
     functions = CatalogFunctions(recording, names.path, settings)

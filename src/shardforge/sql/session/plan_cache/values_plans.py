@@ -28,9 +28,9 @@ def key(marked: Marked, scope: object) -> tuple[object, ...] | None:
     return None if template is None else (template, scope)
 
 
-def find(session: SessionState, text: str, marked: Marked) -> Prepared | None:
+def find(session: SessionState, text: str, marked: Marked, scope: object) -> Prepared | None:
     """The statement by the plan of an earlier one, if there is one and it can read these cells."""
-    known = session.instance.plans.plans.get(key(marked, session.names().scope))
+    known = session.instance.plans.plans.get(key(marked, scope))
     if known is None or not session.is_fresh(known):
         return None
     lists = [found for found in marked.lists.values() if isinstance(found, LongValues)]

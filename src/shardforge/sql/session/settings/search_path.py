@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import lru_cache
+from typing import Any
 
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import unbroken, yield_point
+from shardforge.sql.catalog.named_objects import NamedObjects
+from shardforge.sql.catalog.routines import RoutineIndex
+from shardforge.sql.catalog.usertypes import UserTypes
 from shardforge.sql.types.tokens import behind_blanks, quoted_name
 
 
@@ -43,3 +47,11 @@ def _names(text: str) -> Iterator[str]:
             yield name
         at = end + 1
         yield_point()
+
+
+@lru_cache(maxsize=8)
+def schemas_of(routines: RoutineIndex, types: UserTypes, objects: NamedObjects) -> set[int]:
+    """The schemas that hold anything of these immutable sets."""
+    operators = [operator for _, operator in routines.operators()]
+    found: list[Any] = [*routines.descriptors(), *operators, *types, *objects]
+    return {one.schema_id for one in found}
