@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.sql.execute.expressions import membership
 from shardforge.sql.session.session import Session
-from shardforge.sql.types import oids
+from shardforge.sql.types import oids, values
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.types.values import Array, keys_of
 from tests.inprocess import run, run_script, running_node, session_of
@@ -123,7 +123,8 @@ async def test_a_long_list_of_parameters_is_converted_once(monkeypatch: pytest.M
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, k int)")
         await run(session, "INSERT INTO t SELECT g, g FROM generate_series(1, 300) g")
         made: list[int] = []
-        monkeypatch.setattr(membership, "keys_of", lambda values, key: made.append(len(values)) or keys_of(values, key))
+        for module in (membership, values):
+            monkeypatch.setattr(module, "keys_of", lambda items, key: made.append(len(items)) or keys_of(items, key))
         names = ", ".join(f"${number}" for number in range(1, 201))
         prepared = session.prepare(f"SELECT count(*) FROM t WHERE k IN ({names})", (oids.INT2,) * 200)
         assert prepared is not None
