@@ -23,6 +23,7 @@ from shardforge.sql.execute.adaptive.branches import Branch, Parameter
 from shardforge.sql.execute.adaptive.choice import Choice
 from shardforge.sql.execute.adaptive.join import AdaptiveJoin
 from shardforge.sql.execute.adaptive.race import Race, Rival
+from shardforge.sql.execute.adaptive.reserve import Reserve, may_compile_late
 from shardforge.sql.execute.catalog_scans import VirtualScan
 from shardforge.sql.execute.dml.change import compile_change, table_change
 from shardforge.sql.execute.dml.merge import Merge
@@ -166,9 +167,13 @@ class Compiler:
         self.scans.append(scan)
         return scan
 
+    def _in_reserve(self, node: Node) -> Operator:
+        """The operator of a plan that an execution may change to. EXPLAIN ANALYZE counts in all plans."""
+        return Reserve(node, _compiled) if self._wrap is None and may_compile_late(node) else self.compile(node)
+
     def _adaptive_join(self, look_ups: IndexJoin, kind: str, hashed: nodes.Hashed) -> Operator:
         lefts = operators.GivenRows(look_ups.left.columns)  # the real ones have begun, and must not be narrowed
-        right = self.compile(hashed.right)
+        right = self._in_reserve(hashed.right)
         hashing = joins.HashJoin(
             kind, look_ups.columns, lefts, right, hashed.left_keys, hashed.right_keys, hashed.condition
         )
@@ -179,14 +184,15 @@ class Compiler:
         match node:
             case nodes.Race(scan=scan, key=key, counts_first=counts_first):
                 rivals = [
-                    Rival(AccessReader(scan.table, rival.access, {}), self.compile(rival.plan), rival.pace)
+                    Rival(AccessReader(scan.table, rival.access, {}), self._in_reserve(rival.plan), rival.pace)
                     for rival in node.rivals
                 ]
                 return Race(self._scan(scan), rivals, key, counts_first)
-            case nodes.Choice(plans=plans, top=top, budget=budget):
-                return Choice([self.compile(plan) for plan in plans], node.sorting, sorting.compiled_top(top), budget)
+            case nodes.Choice(plans=(first, second), top=top, budget=budget):
+                plans = [self.compile(first), self._in_reserve(second)]
+                return Choice(plans, node.sorting, sorting.compiled_top(top), budget)
             case nodes.Branch(guard=guard, then=then, otherwise=otherwise):
-                return Branch(guard, self.compile(then), self.compile(otherwise))
+                return Branch(guard, self.compile(then), self._in_reserve(otherwise))
             case nodes.Parameter(input=inner, value=value):
                 return Parameter(self.compile(inner), self.compile(value))
         return self._groups(node)
@@ -225,3 +231,7 @@ class Compiler:
                 compiled_body = self.compile(body)
                 return ctes.With(compiled_body, compiled, self._made[before:])
         raise AssertionError(f"a node of a plan: {type(node).__name__}")
+
+
+def _compiled(node: Node) -> Operator:
+    return Compiler().compile(node)
