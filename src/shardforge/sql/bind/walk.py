@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast, get_args
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression, Relation
-from shardforge.sql.bind.tree.node import KeepsFacts
+from shardforge.sql.bind.tree.node import KeepsFacts, KeepsNodes
 
 T = TypeVar("T")
 
@@ -39,8 +39,14 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 
 def nodes(value: Any) -> Iterator[Any]:
     """Every dataclass of the tree under `value`, itself first; descriptors of the catalog are not entered."""
+    keeps = isinstance(value, KeepsNodes)
+    if keeps and (below := getattr(value, "below", None)) is not None:
+        yield_point()
+        return chain((value,), below)
     found: list[Any] = []
     _collect((value,), found)
+    if keeps and len(found) <= _KEPT_MAX:
+        value.below = found[1:]
     return chain.from_iterable(parts(found))  # what is done with them may take long too
 
 
@@ -49,8 +55,9 @@ def _collect(values: Iterable[Any], found: list[Any]) -> None:
         kind: Any = type(value)
         if kind in _LEAVES:
             continue
-        names = None if kind is tuple else branches(kind)
-        if names is not None:
+        if kind is tuple:
+            _collect(value, found)
+        elif (names := branches(kind)) is not None:
             found.append(value)
             if not len(found) % 256:
                 yield_point()
@@ -74,10 +81,14 @@ def branches(kind: Any) -> tuple[str, ...] | None:
     )
 
 
-_WITHOUT_NODES = re.compile(r"(?:\b(?:int|str|bool|None|ColumnId|Table|tuple|Mapping)\b|\W)+")
+_WITHOUT_NODES = re.compile(r"(?:\b(?:int|float|str|bool|None|ColumnId|Table|Index|tuple|frozenset|Mapping)\b|\W)+")
 """Annotations, which are text."""
 _SEQUENCES = (tuple, list)
 _LEAVES = frozenset((int, str, bool, float, bytes))
+ENDS = _LEAVES | {type(None), tree.ColumnRef, tree.OutputColumn}
+"""The types of most values in a tree. They are no constants and have nothing below them, so a walk spares the call."""
+_KEPT_MAX = 256
+"""A relation keeps no more nodes, or the memory would grow with the depth of a tree squared."""
 _WITHOUT_FACTS = _LEAVES | {tree.Const, tree.Param}
 _NO_FACTS: tuple[frozenset[ColumnId], bool] = (frozenset(), False)
 _ASKED_MAX = 16
@@ -174,8 +185,8 @@ def replaced(value: Any, by_id: Mapping[int, Expression]) -> Any:
     if found is not None:
         return found
     if type(value) is tuple:
-        items = tuple([replaced(item, by_id) for item in value])
-        return items if any(a is not b for a, b in zip(items, value, strict=True)) else value
+        items = tuple([by_id.get(id(item), item) if type(item) in ENDS else replaced(item, by_id) for item in value])
+        return items if any(map(is_not, items, value)) else value
     updates = {}
     kind: Any = type(value)
     for name in branches(kind) or ():

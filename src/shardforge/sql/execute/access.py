@@ -8,10 +8,11 @@ from typing import Any, TypeAlias
 from shardforge.scheduler.yielding import parts
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Limit, Span
+from shardforge.sql.catalog.keyspace import Limit, Span
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.plan.accesses import Access, Bound, Match
+from shardforge.sql.plan.table_forms import space_of
 
 Pair: TypeAlias = tuple[bytes, bytes]
 Pairs: TypeAlias = list[Pair]
@@ -22,7 +23,7 @@ class AccessReader:
 
     def __init__(self, table: Table, access: Access, layout: Layout) -> None:
         self.access = access
-        self.space = IndexSpace(table, access.index)
+        self.space = space_of(table, access.index)
         self.primary = access.index.primary
         self.used = table.id if access.whole else access.index.id
         """Whose scans it counts as (`usage`)."""

@@ -9,8 +9,9 @@ from shardforge.errors import unsupported
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import Row
-from shardforge.sql.execute.dml.rowwriter import picker, row_codec, row_facts, stored_positions
+from shardforge.sql.execute.dml.rowwriter import picker, row_facts, stored_positions
 from shardforge.sql.plan.stored_rows import STORED_ROW, covers
+from shardforge.sql.plan.table_forms import codec_of
 from shardforge.storage.rows.fields import KEY, ROW, FieldReader
 from shardforge.storage.rows.packing import Trimmer
 from shardforge.telemetry import COMPILED
@@ -32,7 +33,7 @@ class RowReader:
 
     def __init__(self, table: Table, attnums: Sequence[int], carried: Sequence[int] = ()) -> None:
         """`carried`: the columns that will be read from the stored row, if that is among the wanted ones."""
-        position, codec = stored_positions(table), row_codec(table)
+        position, codec = stored_positions(table), codec_of(table)
         stored = [attnum for attnum in attnums if attnum > 0]
         special = [attnum for attnum in attnums if attnum <= 0]
         for attnum in special:

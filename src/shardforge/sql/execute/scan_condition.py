@@ -16,7 +16,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import Row
-from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
+from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.expressions import Function, compile_condition, compile_expression, layout_of
 from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.row_reader import RowReader
@@ -24,6 +24,7 @@ from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.plan.comparisons import without_relabel
 from shardforge.sql.plan.nodes import TableScan
 from shardforge.sql.plan.stored_rows import CarryingScan
+from shardforge.sql.plan.table_forms import codec_of
 from shardforge.storage.rows.fields import FieldReader, is_integer, is_text
 
 _LEAST: Final = -(1 << 63)
@@ -129,7 +130,7 @@ class ScanCondition:
                 self._tests.append(test)
         if self._tests:
             position = stored_positions(scan.table)
-            self._fields = row_codec(scan.table).reader([position[test.attnum] for test in self._tests])
+            self._fields = codec_of(scan.table).reader([position[test.attnum] for test in self._tests])
         rest = walk.conjunction(others)
         self._late = None
         if rest is None:

@@ -99,7 +99,11 @@ def _is_constant(part: Any, found: list[tree.Call]) -> bool:
         inner: Any = part.args
     else:
         inner = part if names is None else [getattr(part, name) for name in names]
-    constant = [item for some in parts(inner) for item in some if _is_constant(item, found)]
+    constant = [
+        item for some in parts(inner) for item in some if type(item) not in walk.ENDS and _is_constant(item, found)
+    ]
+    if not constant and inner:
+        return False
     if (
         isinstance(part, tree.Call)
         and part.strict
@@ -194,6 +198,8 @@ class _Planning:
         match node:
             case tree.ColumnRef(column=column):
                 self._needed.add(column)
+            case tree.OutputColumn() | tree.Param() | tree.Const():
+                pass
             case tree.Call():
                 self.computes_params = self.computes_params or _is_over_param(node)
             case tree.Scan(columns=columns) | tree.VirtualScan(columns=columns):

@@ -34,6 +34,7 @@ _ARRAY: Final = 6.0
 """An array that is decoded and looked through."""
 _ROUTINE: Final = 30.0
 """A function of users, or the parser of text search."""
+_CALLS: Final = (tree.Call, tree.ScalarArrayOp)
 
 
 class Want(NamedTuple):
@@ -64,7 +65,7 @@ def evaluation(expressions: Iterable[tree.Expression]) -> float:
     """The cost of some expressions for one row."""
     cost = 0.0
     for node in walk.nodes(tuple(expressions)):
-        if isinstance(node, tree.Call | tree.ScalarArrayOp):
+        if isinstance(node, _CALLS):
             is_slow = node.proc >= FIRST_USER_OID or node.type == oids.TSVECTOR
             cost += _ROUTINE if is_slow else _COMPARISON if strategy_of(node.proc) else _CALL
         elif isinstance(node, tree.ColumnRef) and element_of(node.type):

@@ -68,7 +68,7 @@ class Estimates:
                 self._sources.update(
                     (column, _Source(node.table, attnum, node.alias)) for column, attnum in node.columns
                 )
-            elif isinstance(node, tree.Project | tree.Aggregate):
+            elif isinstance(node, (tree.Project, tree.Aggregate)):
                 for column, value in node.outputs if isinstance(node, tree.Project) else node.keys:
                     self.alias(column, value)
 

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.bind.tree.node import tree_node
+from shardforge.sql.bind.tree.node import KeepsNodes, tree_node
 
 T = TypeVar("T")
 Relation = Any
@@ -17,7 +17,7 @@ Relation = Any
 
 
 @tree_node
-class Apply:
+class Apply(KeepsNodes):
     """The input's rows with one column more: the value of a subquery for each of them.
 
     If it is `lazy`, the column only holds what the subquery takes from the row, and a `LazyColumn` runs it. No row that
@@ -52,7 +52,7 @@ class ColumnIds:
         return ColumnId(self._last)
 
 
-_WITHOUT_COLUMNS = (tree.ColumnRef, tree.Const, tree.Call)
+_WITHOUT_COLUMNS = (tree.ColumnRef, tree.OutputColumn, tree.Param, tree.Const, tree.Call)
 """Most nodes are of these kinds, which make no columns."""
 
 

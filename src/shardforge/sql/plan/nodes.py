@@ -508,6 +508,10 @@ def all_below(node: Node) -> list[Node]:
 def children(node: Any) -> tuple[Node, ...]:
     """The nodes right below, in the order of EXPLAIN."""
     match node:
+        case TableScan():
+            return ()
+        case Project() | Limit() | Sort():
+            return (node.input,)
         case Apply(input=inner, plan=plan):
             return (inner, plan)
         case HashJoin(left=left, right=right) | NestedLoop(left=left, right=right):

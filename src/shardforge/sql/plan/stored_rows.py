@@ -18,9 +18,9 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.tree.node import plan_node, tree_node
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
-from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.table_forms import codec_of
 from shardforge.sql.types import oids
 from shardforge.storage.rows.packing import VALUE, Packing
 from shardforge.storage.rows.rowcodec import RowCodec
@@ -124,10 +124,10 @@ def _passed(output: Expression) -> ColumnId | None:
     return output.column if isinstance(output, tree.ColumnRef) else None
 
 
-def _others(node: Node, inputs: Iterable[str]) -> dict[str, Any]:
-    """The fields of a node, but for its columns and these inputs."""
-    skipped = {"columns", "order", *inputs}
-    return {name: getattr(node, name) for name in walk.field_names(type(node)) or () if name not in skipped}
+def _others(node: Node, inputs: Sequence[str]) -> dict[str, Any]:
+    """The fields of a node that may hold plans or expressions, but for these inputs."""
+    kind: Any = type(node)
+    return {name: getattr(node, name) for name in walk.branches(kind) or () if name not in inputs}
 
 
 def _passed_inputs(node: Node) -> tuple[str, ...]:
@@ -217,16 +217,17 @@ class _Rewriter:
             return _Carrying(scan, {})
         if kept and not covers(scan.table, scan.attnums):
             return _Carrying(scan, {})
-        fields = _others(scan, ())
+        fields = {name: getattr(scan, name) for name in walk.field_names(nodes.TableScan) or ()}
         looked_at = needed | walk.references(scan.condition)
         early = [column for column in scan.columns if column in looked_at or column not in stored]
         row = tree.ColumnRef(self._row_column(scan), oids.BYTEA)
+        fields["columns"] = (*early, row.column)
         fields["attnums"] = (*[attnum_of[column] for column in early], STORED_ROW)
         table = scan.table
-        codec = RowCodec(table.layouts, missing_values(table))
+        codec = codec_of(table)
         places = {attnum: (position, oid) for position, (attnum, oid) in enumerate(table.layouts[-1])}
         return _Carrying(
-            CarryingScan(columns=(*early, row.column), order=scan.order, carried=tuple(stored.values()), **fields),
+            CarryingScan(carried=tuple(stored.values()), **fields),
             {column: StoredField(row, codec, *places[attnum]) for column, attnum in stored.items()},
         )
 

@@ -7,7 +7,7 @@ dataclass takes several times as long to make.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeVar, dataclass_transform
+from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
 
 if TYPE_CHECKING:
     from shardforge.sql.bind.tree.expressions import ColumnId
@@ -34,3 +34,12 @@ class KeepsFacts:
 
     facts: tuple[frozenset[ColumnId], bool]
     """The columns that it refers to, and whether it is volatile. It is unset until somebody asks."""
+
+
+class KeepsNodes:
+    """A part of a statement that keeps the result of its first walk, because every rule looks through it."""
+
+    __slots__ = ("below",)
+
+    below: list[Any]
+    """The nodes under it. It is not among them, as that would make a cycle. It is unset until somebody asks."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, TypeAlias
 
 from shardforge.sql.bind.tree.expressions import AggregateCall, ColumnId, Expression, SortKey
-from shardforge.sql.bind.tree.node import tree_node
+from shardforge.sql.bind.tree.node import KeepsNodes, tree_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.relations import VirtualTable
@@ -56,7 +56,7 @@ class VirtualScan:
 
 
 @tree_node
-class Values:
+class Values(KeepsNodes):
     """VALUES lists, or one empty row for a SELECT without FROM."""
 
     columns: tuple[ColumnId, ...]
@@ -84,7 +84,7 @@ class CteScan:
 
 
 @tree_node
-class Filter:
+class Filter(KeepsNodes):
     """Rows for which `condition` is true."""
 
     input: Relation
@@ -99,7 +99,7 @@ class AllowedRows:
 
 
 @tree_node
-class Project:
+class Project(KeepsNodes):
     """Computes `outputs`; passes nothing else on."""
 
     input: Relation
@@ -115,7 +115,7 @@ class ProjectSet:
 
 
 @tree_node
-class Join:
+class Join(KeepsNodes):
     """kind 'inner' | 'left' | 'right' | 'full' | 'cross' | 'semi' | 'anti'.
 
     `lateral`: the right side uses columns of the left.
@@ -183,7 +183,7 @@ class Window:
 
 
 @tree_node
-class Distinct:
+class Distinct(KeepsNodes):
     """DISTINCT over `on` (all output columns when empty); DISTINCT ON keeps the first in the input's order."""
 
     input: Relation
@@ -191,7 +191,7 @@ class Distinct:
 
 
 @tree_node
-class Sort:
+class Sort(KeepsNodes):
     """ORDER BY, stable."""
 
     input: Relation
@@ -199,7 +199,7 @@ class Sort:
 
 
 @tree_node
-class Limit:
+class Limit(KeepsNodes):
     """LIMIT/OFFSET; `with_ties` needs the Sort right below."""
 
     input: Relation
@@ -294,7 +294,7 @@ class OutputColumn:
 
 
 @tree_node
-class Query:
+class Query(KeepsNodes):
     """A SELECT or VALUES statement, or a subquery."""
 
     root: Relation

@@ -20,6 +20,7 @@ from shardforge.sql.plan.joins.graph import Graph, Input, graph_of, turned
 from shardforge.sql.plan.joins.methods import Step, fixed_columns
 from shardforge.sql.plan.logical import columns_of
 from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.scans import may_give_order
 
 _STEPS_MAX: Final = 800
 """About so many joins are tried for a graph, unless one plan alone takes more."""
@@ -107,10 +108,10 @@ class _Search:
         if steps.is_single(whole):
             yield replace(whole, order=0)
         elif keys and (self._want.few or keys == self._want.order):
-            ordered = context.build(item.relation, Want(keys, rows))
-            if ordered.order:
+            want = Want(keys, rows)
+            if may_give_order(context, item.relation, want) and (ordered := context.build(item.relation, want)).order:
                 yield ordered
-            if self._want.few and not ordered.order:  # sorted first, only its first rows are joined
+            elif self._want.few:  # sorted first, only its first rows are joined
                 yield steps.in_order(context.estimates, replace(whole, order=0), Want(keys))
 
     def _keys_over(self, columns: frozenset[ColumnId]) -> tuple[tree.SortKey, ...]:

@@ -64,28 +64,31 @@ class Path:
 class KnownPaths:
     """The paths of one statement's scans. Each wanted order and each join order asks for the same ones again.
 
-    Scans and conditions are known by their id(). They are held, so that nothing else gets that id.
+    Conditions are known by their id(), and scans by that of their table and columns, whichever of these they pass on.
+    All are held, so that nothing else gets that id.
     """
 
     def __init__(self) -> None:
-        self._places: dict[int, Places] = {}
+        self._places: dict[tuple[int, int], Places] = {}
         self._paths: dict[tuple[int, ...], tuple[Sequence[Path], float, tuple[Expression, ...]]] = {}
 
     def places(self, scan: tree.Scan) -> Places:
         """The places of a scan."""
-        known = self._places.get(id(scan))
+        key = id(scan.table), id(scan.columns)
+        known = self._places.get(key)
         if known is None:
-            known = self._places[id(scan)] = Places(scan)
+            known = self._places[key] = Places(scan)
         return known
 
     def of(
         self, context: PlanContext, scan: tree.Scan, conditions: Sequence[Expression]
     ) -> tuple[Sequence[Path], float]:
         """The paths to the rows of a scan that pass the conditions, and the estimated number of those rows."""
-        key = id(scan), *map(id, conditions)
+        places = self.places(scan)
+        key = id(places), *map(id, conditions)
         known = self._paths.get(key)
         if known is None:
-            paths = _paths_of(context, self.places(scan), conditions)
+            paths = _paths_of(context, places, conditions)
             passing = paths[0].entries * context.estimates.share(conditions)
             rows = max(min(passing, *(path.entries for path in paths)), 1.0)
             known = self._paths[key] = paths, rows, tuple(conditions)

@@ -22,6 +22,7 @@ from shardforge.sql.plan.comparisons import arms_of
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want, cost_of_first
 from shardforge.sql.plan.lazy import may_run_early
+from shardforge.sql.plan.logical import Relation
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, decided, joined
@@ -67,6 +68,19 @@ def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expressio
         then = steps.with_columns(node, columns)
         whole = nodes.Branch(columns=columns, guard=guard, then=then, otherwise=whole, **steps.streaming(then))
     return whole
+
+
+def may_give_order(context: PlanContext, relation: Relation, want: Want) -> bool:
+    """False for a table of which no path gives any of the wanted order: planning it for that order is in vain."""
+    scan, conditions = relation, []
+    if isinstance(relation, tree.Filter):
+        scan, conditions = relation.input, walk.conjuncts(relation.condition)
+    known = narrowed(scan, conditions, context.catalog) if isinstance(scan, tree.Scan) else None
+    if known is None:
+        return True
+    reader = _Reader(context, scan, known)
+    has_optional = any(_optional(reader.places, condition)[1] for condition in known)  # which has paths of its own
+    return has_optional or any(reader.walks(reader.paths, want))
 
 
 def _guarded(context: PlanContext, reader: _Reader, want: Want) -> Iterator[tuple[Expression, Node]]:
@@ -133,15 +147,14 @@ class _Reader:
         if any(index.method in NEAREST for index in self.scan.table.indexes):
             conditions = self.conditions  # a VectorScan may take the scan's place, and checks them all
         needed = None if passed is None else passed | walk.references(tuple(conditions))
-        return tuple(column for column, _ in self.scan.columns if needed is None or column in needed)
+        return tuple([column for column, _ in self.scan.columns if needed is None or column in needed])
 
     def scan_by(self, path: Path, order: int = 0, checked: Sequence[Expression] | None = None) -> nodes.TableScan:
         """The scan of one path. It checks the conditions that the path leaves, or only those among `checked`."""
         scan, access = self.scan, path.access
-        taken = set(map(id, access.conditions))
-        rest = [c for c in (self.conditions if checked is None else checked) if id(c) not in taken]
+        rest = _left_by(access, self.conditions if checked is None else checked)
         columns, attnums = self.columns(rest), dict(scan.columns)
-        numbers = tuple(attnums[column] for column in columns)
+        numbers = tuple([attnums[column] for column in columns])
         # A change takes all columns, and reads its rows again by their keys.
         may_cover = scan.passed is not None and "index_only_scans" not in self._context.off
         index_only = may_cover and is_covered(self.places, access, numbers)
@@ -167,9 +180,10 @@ class _Reader:
         scans = [(path, self.scan_by(path)) for path in (*narrow, paths[0])]
         taken = ALL.rows if want.order else want.rows
         path, best = min(scans, key=lambda pair: (not pair[0].access.single, cost_of_first(pair[1], taken)))
-        walks = list(self._walks([path] if path.access.point else paths, want)) if want.order else []
+        walks = list(self.walks([path] if path.access.point else paths, want)) if want.order else []
         if walks:
-            path, best = min(walks, key=lambda pair: self._cost(pair[1], want))
+            scans = [(one, self.scan_by(one, given)) for one, given in walks]
+            path, best = min(scans, key=lambda pair: self._cost(pair[1], want))
         read = path.entries * cost_of_first(best, steps.rows_to_read(self._context.estimates, best, want)) / best.cost
         if advice := advice_for(self._context, self.places, self.conditions, want, read):
             best = replace(best, advice=advice)
@@ -180,14 +194,13 @@ class _Reader:
         estimates = self._context.estimates
         return cost_of_first(steps.in_order(estimates, node, want) if node.order else node, want.rows)
 
-    def _walks(self, paths: Sequence[Path], want: Want) -> Iterator[tuple[Path, nodes.TableScan]]:
-        """The scans that give some of the wanted order."""
+    def walks(self, paths: Sequence[Path], want: Want) -> Iterator[tuple[Path, int]]:
+        """The paths that give some of the wanted order, each with the number of keys that it gives."""
         terms = terms_of(self.places, self.conditions)
         for path in paths if "index_order" not in self._context.off else ():
             access, given = ordered(self.places, path.access, terms, want.order)
             if given == len(want.order) or (given and want.few):
-                walk_ = replace(path, access=access)
-                yield walk_, self.scan_by(walk_, given)
+                yield replace(path, access=access), given
 
     def _race(self, path: Path, chosen: nodes.TableScan, rivals: Sequence[Path], want: Want) -> Node:
         """The chosen scan, with the rivals that an execution may change to. All yield the same columns."""
@@ -197,8 +210,8 @@ class _Reader:
             key = context.ids.take()
             scan = replace(scan, columns=(*scan.columns, (key, _ROW_KEY)))
         keys = want.order[: chosen.order]
-        left = [self.scan_by(rival).condition for rival in (path, *rivals)]
-        passed = frozenset((*self.columns(()), key, *walk.references((tuple(left), keys))))
+        left = [c for rival in (path, *rivals) for c in _left_by(rival.access, self.conditions)]
+        passed = frozenset((*self.columns(()), key, *walk.references((*left, *keys))))
         reader = copy(self)
         reader.scan = replace(scan, passed=None if scan.passed is None else passed)
         first = replace(reader.scan_by(path, chosen.order), advice=chosen.advice)
@@ -218,6 +231,12 @@ class _Reader:
             counts_first=rival_leads or not (path.used or keys),
             **steps.streaming(plans[0] if rival_leads else first),
         )
+
+
+def _left_by(access: Access, conditions: Sequence[Expression]) -> list[Expression]:
+    """The conditions that an access does not take care of."""
+    taken = set(map(id, access.conditions))
+    return [condition for condition in conditions if id(condition) not in taken]
 
 
 def _rivals(chosen: Path, paths: Sequence[Path]) -> list[Path]:

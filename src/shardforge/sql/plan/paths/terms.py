@@ -42,6 +42,7 @@ from shardforge.sql.plan.counterpart import counterpart
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.prefixes import prefix_bounds
 from shardforge.sql.plan.paths.shapes import Edge, edge_limits
+from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_array, type_by_oid
 from shardforge.storedtypes import kind_of
@@ -123,7 +124,7 @@ class Places:
         """What the keys of one of the table's indexes are made of."""
         known = self._keys.get(id(index))
         if known is None:
-            space = IndexSpace(self.scan.table, index)
+            space = space_of(self.scan.table, index)
             parts = space.ordering_parts()
             known = self._keys[id(index)] = IndexKeys(space, parts, self._of_parts(parts))
         return known
