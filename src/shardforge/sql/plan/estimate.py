@@ -208,6 +208,9 @@ class Estimates:
 
     def _listed(self, column: Expression, array: Expression) -> float:
         values = listed_values(array)
+        given = array.arg if isinstance(array, tree.ArrayCast) else array
+        if isinstance(given, tree.Param) and 0 < given.expected <= _LIST_SIZE:
+            return min(given.expected * self._equal(column, given), 1.0)
         if values is None or len(values) > _LIST_SIZE:
             return min(list_size(array) / self.distinct(column), 1.0)
         return min(sum(self._equal(column, value) for value in values), 1.0)
@@ -270,6 +273,8 @@ def list_size(array: Any) -> float:
     """The number of an array's elements."""
     if isinstance(array, tree.ArrayCast | tree.Relabel):
         return list_size(array.arg)
+    if isinstance(array, tree.Param) and array.expected:
+        return float(array.expected)
     value = array.value if isinstance(array, tree.Const) else array
     return float(len(value.elements)) if isinstance(value, tree.ArrayExpr | Array) else _LIST_SIZE
 

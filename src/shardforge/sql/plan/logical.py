@@ -230,6 +230,8 @@ def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
             return is_null_with(arg, columns)
         case tree.ScalarArrayOp(left=left, array=tree.ArrayExpr(elements=elements)) if elements:
             return is_null_with(left, columns)
+        case tree.ScalarArrayOp(left=left, array=tree.Param(expected=length)) if length:  # a list is never empty
+            return is_null_with(left, columns)
         case tree.BoolOp(op="not", args=(arg,)):
             return is_null_with(arg, columns)
     return False

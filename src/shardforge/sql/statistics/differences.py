@@ -93,8 +93,8 @@ def outdates_plans(old: TableStatistics | None, new: TableStatistics | None) -> 
         return False
     if new is None or new.analyzed_us != (0 if old is None else old.analyzed_us):
         return True
-    if old is None:
-        return new.rows >= _TINY  # any plan reads a tiny table quickly
+    if old is None or old.rows < _TINY:  # any plan reads a tiny table quickly, and its values say little
+        return new.rows >= _TINY and (old is None or has_doubled(old.rows, new.rows))
     resized = has_doubled(old.rows, new.rows) or has_doubled(new.rows, old.rows)
     return resized or (new.rows >= _TINY and _indexes_differ(old, new))
 

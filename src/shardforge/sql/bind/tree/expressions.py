@@ -33,7 +33,7 @@ class Param:
     type: int
     typmod: int = -1
     expected: int = 0
-    """About the value of a LIMIT that was a literal; 0 for any other parameter."""
+    """About the value of a literal LIMIT, or the length of an array that was a list; 0 for any other parameter."""
 
 
 @tree_node

@@ -69,6 +69,8 @@ def _own_cost(node: Any, catalog: CatalogSnapshot) -> float:
             match array:
                 case tree.Const(value=Array(elements=elements)) | tree.ArrayExpr(elements=elements):
                     return 2.0 if len(elements) >= _HASHED_MIN else len(elements) / 2
+                case tree.Param(expected=length) if 0 < length < _HASHED_MIN:
+                    return length / 2
             return 2.0 if isinstance(array, tree.Param) else _UNKNOWN_ELEMENTS / 2
         case tree.IoCast():
             return 2.0
