@@ -17,13 +17,12 @@ from zlib import crc32
 from shardforge.scheduler.yielding import WIDE_ROW, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
-from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.inverted import term_class
 from shardforge.sql.functions.strings.collators import index_key
+from shardforge.sql.plan.table_forms import codec_of, space_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.tid import Tid, tid_of
 from shardforge.storage.rows.rowcodec import RowCodec
@@ -46,7 +45,7 @@ class RowWrites:
 
 def row_codec(table: Table) -> RowCodec:
     """The codec of the table's rows."""
-    return RowCodec(table.layouts, missing_values(table))
+    return codec_of(table)
 
 
 def stored_positions(table: Table) -> dict[int, int]:
@@ -95,7 +94,7 @@ class IndexWriter:
         predicate: Expression | None,
     ) -> None:
         self.index = index
-        self.space = IndexSpace(table, index)
+        self.space = space_of(table, index)
         self.columns = frozenset(part.column_id for part in index.columns if part.column_id)
         """Plain columns of the index."""
         self.depends_on_all = predicate is not None or any(e is not None for e in expressions)
@@ -222,7 +221,7 @@ class RowWriter:
         self.encode = codec.encode
         self.decode = codec.decode
         primary = table.indexes[0]
-        self.primary = IndexSpace(table, primary)
+        self.primary = space_of(table, primary)
         self.key_columns = tuple(part.column_id for part in primary.columns)
         self.row_key = self._row_key()
         """A stored row -> its key."""

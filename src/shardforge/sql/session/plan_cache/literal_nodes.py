@@ -44,7 +44,7 @@ class LiteralNodes:
     def _inside(self, value: Any, kept: set[int], found: dict[int, bool]) -> Any:
         if isinstance(value, list):
             return [self._inside(item, kept, found) for item in value]
-        if not isinstance(value, dict):
+        if not isinstance(value, dict) or "ColumnRef" in value or "String" in value:
             return value
         if "A_Const" in value:
             return self._constant(value, kept, found)

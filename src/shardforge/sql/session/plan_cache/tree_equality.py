@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import repeat
 from typing import Any
 
 from shardforge.errors import DatabaseError
@@ -43,6 +44,8 @@ def _compare(exact: Any, general: Any, made: Comparison) -> bool:
     if exact is general:
         return True
     kind = type(exact)
+    if kind in walk.ENDS and kind is type(general):
+        return bool(exact == general)
     if isinstance(exact, tree.Const) and not isinstance(general, tree.Const):
         if not _is_value(exact, general, made.params):
             return _blame(general, made)
@@ -52,13 +55,15 @@ def _compare(exact: Any, general: Any, made: Comparison) -> bool:
     if kind is not type(general):
         return _blame(general, made)
     if kind is tuple:
-        return len(exact) == len(general) and all(
-            _compare(one, other, made) for one, other in zip(exact, general, strict=True)
-        )
+        return len(exact) == len(general) and all(map(_compare, exact, general, repeat(made)))
     names = walk.field_names(kind)
     if names is None:
         return bool(exact == general)
-    return all(_compare(getattr(exact, name), getattr(general, name), made) for name in names)
+    for name in names:
+        one, other = getattr(exact, name), getattr(general, name)
+        if one is not other and not _compare(one, other, made):
+            return False
+    return True
 
 
 def _blame(general: Any, made: Comparison) -> bool:
