@@ -85,7 +85,7 @@ class Reserve:
         """The first of the next values, and how many there are, which may be fewer. Raises: 2200H."""
         if not self.count:
             await self._reserve(sequence, max(wanted, sequence.cache, self._ahead))
-            self._ahead = min(2 * self._ahead, MOST_AHEAD)
+            self._ahead = min(2 * max(wanted, self._ahead), MOST_AHEAD)
         first, count = self.next, min(self.count, wanted)
         self.next += count * sequence.increment
         self.count -= count
