@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 
 from shardforge.config.live import SYSTEM_KEYS
 from shardforge.config.sections import Config, value_of
@@ -75,6 +76,7 @@ def _like_postgresql(name: str, default: str) -> Parameter:
     return Parameter(name, default, _typed(name))
 
 
+@lru_cache(maxsize=64)  # every SET reads all timeouts again
 def milliseconds(value: str) -> int:
     """Milliseconds of a kept time value such as "30s"."""
     match = re.fullmatch(r"(\d+)(ms|s|min|h|d)?", value)
