@@ -200,3 +200,19 @@ def test_a_scan_asks_its_shards_at_once_and_waits_only_for_those_that_it_reaches
         assert await trips(cluster, far, "SELECT id FROM t") == 2
 
     run_scene(scene, nodes=4, shards=4)
+
+
+@pytest.mark.parametrize("children", [2, 30])
+def test_a_subquery_with_joins_costs_no_round_trip_for_each_outer_row(children: int) -> None:
+    async def scene(cluster: Cluster) -> None:
+        near, far = await cluster.session(1), await cluster.session(4)
+        await near.run(*SCHEMA[:3], "CREATE INDEX ON child (a)", "UPDATE parent SET n = 601 - id")
+        await near.run(f"INSERT INTO child (a, b) SELECT (i - 1) / {children} + 1, i FROM generate_series(1, 600) i")
+        query = """
+            SELECT (SELECT sum(q.n) FROM child JOIN parent p ON p.id = b LEFT JOIN parent q ON q.id = p.n WHERE a = i)
+            FROM generate_series(1, 20) i"""
+        sums = [(sum(range(first, first + children)),) for first in range(1, 20 * children, children)]
+        assert await far.rows(query) == sums
+        assert await trips(cluster, far, query) == 5, "the timestamp, the index, and the three tables"
+
+    run_scene(scene, nodes=4, shards=1)

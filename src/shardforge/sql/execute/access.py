@@ -38,6 +38,8 @@ class AccessReader:
         self.single = access.single
         self.read = 0
         """The entries that it has read so far. EXPLAIN ANALYZE shows them, and has readers of its own."""
+        self.first_goal = 0
+        """The goal with which a subquery's scan last began; 0 until it has run. It is only a hint for `ReadAhead`."""
         self._nulls = sum([match.null for match in access.equal])
         self._entry_key = self.space.unique_key if access.point else None
         places = [match.expression.index for match in access.equal if isinstance(match.expression, tree.Param)]

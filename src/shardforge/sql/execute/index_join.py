@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypeAlias
 
 from shardforge.scheduler.yielding import ROWS, yield_point
+from shardforge.sql.bind import walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
 from shardforge.sql.execute.expressions import compile_condition, layout_of
-from shardforge.sql.execute.operators import Operator, goal_of_left
+from shardforge.sql.execute.operators import Expectant, Operator, goal_of_left
 from shardforge.sql.execute.pairs import pairs, present
-from shardforge.sql.execute.rows import has_effects
+from shardforge.sql.execute.rows import has_effects, may_wait
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.txn.scan import Scan
 
 SPANS_MAX: Final = 2 * BATCH_ROWS
 """A batch of left rows ends with the row that brings its spans to this number."""
+Partners: TypeAlias = dict[bytes | None, Row | None]
 
 
 class IndexJoin(Operator):
@@ -41,6 +43,9 @@ class IndexJoin(Operator):
         self.only_asks = kind in ("semi", "anti")
         """Whether it matters only that a left row has a partner."""
         self.has_effects = right.has_effects or has_effects(condition)
+        self._expectant: Expectant | None = None
+        if right.access.single and right.judges_alike() and _keys_follow_from(left, right):
+            left.announce_to(self._expect)
 
     def open(self, run: Run) -> Cursor:
         return self.open_over(self.left.open(run), run)
@@ -51,6 +56,43 @@ class IndexJoin(Operator):
 
     def first_scan(self) -> Operator | None:
         return self.left.first_scan()
+
+    def announce_to(self, expectant: Expectant) -> None:
+        self._expectant = expectant
+
+    async def _expect(self, lefts: list[Row], run: Run) -> None:
+        """Look up the partners for many executions at once. On another node, each would cost a round trip."""
+        if run.resumes:
+            return  # those executions may have a newer snapshot
+        keys = [self.right.access.key(row, run) for row in lefts]
+        found = await self.partners(keys, run)
+        run.subqueries[self] = found
+        if self._expectant is not None and not self.only_asks:
+            joined = [
+                left + (found[key] or self.right_nulls)
+                for left, key in zip(lefts, keys, strict=True)
+                if self.keeps_alone or found[key] is not None
+            ]
+            await self._expectant(joined, run)
+
+    async def partners(self, keys: list[bytes | None], run: Run) -> Partners:
+        """The row under each unique key, or None. Each key is read and decoded once."""
+        yield_point()
+        found: Partners = dict.fromkeys(keys)
+        wanted = [key for key in found if key is not None]
+        run.exec.usage.of(self.right.access.used).scans += len(wanted)
+        entries = await present(wanted, run)
+        rows = await self.right.rows_of_entries(entries, run)
+        for entry, row in zip(entries, rows, strict=True):
+            found[entry[0]] = row
+        return found
+
+
+def _keys_follow_from(left: Operator, right: TableScanOperator) -> bool:
+    """Whether a left row gives the same key whenever that is computed."""
+    access = right.node.access
+    values = (*[match.expression for match in access.equal], *(access.shard or ()))
+    return not may_wait(values) and walk.references(values).issubset(left.columns)
 
 
 class _LookUps(Cursor):
@@ -123,17 +165,13 @@ class _LookUps(Cursor):
         return []
 
     async def _points(self, lefts: list[Row]) -> list[Row | None]:
-        """The one partner of each row by a unique key. Each key is read and decoded once."""
-        right, run = self._join.right, self._run
-        reader = right.access
-        keys = [reader.key(row, run) for row in lefts]
-        yield_point()
-        wanted = list({key: None for key in keys if key is not None})
-        run.exec.usage.of(reader.used).scans += len(wanted)
-        entries = await present(wanted, run)
-        rows = await right.rows_of_entries(entries, run)
-        found: dict[bytes | None, Row | None] = {entry[0]: row for entry, row in zip(entries, rows, strict=True)}
-        return [found.get(key) for key in keys]
+        """The one partner of each row by a unique key."""
+        join, run = self._join, self._run
+        keys = [join.right.access.key(row, run) for row in lefts]
+        found: Partners | None = run.subqueries.get(join)
+        if found is None or not all(key in found for key in keys):
+            found = await join.partners(keys, run)
+        return [found[key] for key in keys]
 
     def _joined_to_points(self, lefts: list[Row], rights: list[Row | None]) -> list[Row]:
         join, run = self._join, self._run

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor
-from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.operators import Expectant, Operator
 from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.plan.nodes import Node
@@ -57,6 +57,9 @@ class Counted(Operator):
 
     def first_scan(self) -> Operator | None:
         return self.inner.first_scan()
+
+    def announce_to(self, expectant: Expectant) -> None:
+        self.inner.announce_to(expectant)
 
     def open(self, run: Run) -> Cursor:
         return _Counting(self, self.inner.open(run), self._counters)

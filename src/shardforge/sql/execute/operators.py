@@ -10,8 +10,8 @@ and no operator keeps rows back to fill a batch. So a row that nobody takes has 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from mypy_extensions import mypyc_attr
 
@@ -34,6 +34,9 @@ from shardforge.sql.execute.rows import (
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.fastpath.onerow import OneRow
+
+Expectant: TypeAlias = Callable[[list[Row], Run], Awaitable[None]]
+"""It is given rows that later executions of an operator will probably give."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -64,6 +67,10 @@ class Operator(ABC):
     def first_scan(self) -> Operator | None:
         """The scan of a table with which each execution begins, if there is one."""
         return None
+
+    def announce_to(self, expectant: Expectant) -> None:
+        """Tell the operator above of the rows that are read ahead (`read_ahead`). Most operators know of none."""
+        del expectant
 
     def as_needed(self, source: Cursor, run: Run) -> Cursor:
         """The batches that it works on: no more than the goal, where its work on an untaken row would leave a trace."""

@@ -1,36 +1,37 @@
 """Reading ahead for a subquery that runs for each outer row and begins with an index access.
 
 The entries for many outer rows are read together, and then their rows. The subquery's scan finds its first pairs in
-memory, and reads on by itself if it needs more. Only reading is done ahead: expressions run row by row, so errors and
-volatile functions keep their order.
+memory, and reads on by itself if it needs more. Joins by unique keys above the scan look up their partners ahead too.
+Nothing that is done ahead has an effect or raises an error, so errors and volatile functions keep their order.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.keyspace import Span
-from shardforge.sql.execute.access import AccessReader, Pairs
+from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Listed
 from shardforge.sql.execute.pairs import Fetched, Spans, fetched
 
-AHEAD_MAX: Final = 16
-"""So many entries are read ahead for one outer row."""
+if TYPE_CHECKING:
+    from shardforge.sql.execute.scans import TableScanOperator
+
+SHARE_MIN: Final = 16
+"""The outer rows share a batch of entries. Each gets at least so many, if its scan wants them."""
 
 
 class ReadAhead:
     """The reads of one scan for the outer rows of one execution. `given`: the columns of those rows that it needs."""
 
-    def __init__(self, access: AccessReader, fetches: bool, given: list[tuple[ColumnId, int]]) -> None:
-        self.access = access
-        self._fetches = fetches
+    def __init__(self, scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> None:
+        self.access = scan.access
+        self._scan = scan
         self._given = given
-        self._most = 0
-        """How many entries the scan wants at first; 0 until it has run once."""
         self._rows: list[Row] = []
         self._start = 0
         self._found: list[Cursor | None] = []
@@ -41,15 +42,16 @@ class ReadAhead:
         """The subquery is about to run for `rows[at]`, and then for those behind it. It sets `run.outer` afterwards."""
         if rows is not self._rows or at >= self._start + len(self._found):
             self._rows, self._start, self._found = rows, at, []
-            if self._most and at + 1 < len(rows):
-                some = rows[at : at + BATCH_ROWS // self._most]
-                self._found = await (self._points(some, run) if self.access.single else self._spans(some, run))
+            most = min(self.access.first_goal, max(SHARE_MIN, BATCH_ROWS // (len(rows) - at)))
+            if most and at + 1 < len(rows):
+                some = rows[at : at + BATCH_ROWS // most]
+                self._found = await (self._points(some, run) if self.access.single else self._spans(some, most, run))
         self._ready = self._found[at - self._start] if self._found else None
         run.ahead = self
 
     def take(self, goal: int) -> Cursor | None:
         """The scan's pairs for the current outer row, if they were read ahead."""
-        self._most = 1 if self.access.single else min(goal, AHEAD_MAX)
+        self.access.first_goal = 1 if self.access.single else goal
         return self._ready
 
     def _enter(self, row: Row, run: Run) -> None:
@@ -75,7 +77,7 @@ class ReadAhead:
                 groups.append([] if value is None else [(key, value)])
         return await self._cursors(groups, [None] * len(groups), run)
 
-    async def _spans(self, rows: list[Row], run: Run) -> list[Cursor | None]:
+    async def _spans(self, rows: list[Row], most: int, run: Run) -> list[Cursor | None]:
         places: list[int] = []
         spans: list[Span] = []
         for place, row in enumerate(rows):
@@ -89,18 +91,19 @@ class ReadAhead:
                 spans += own
         groups: list[Pairs | None] = [None] * len(rows)
         rests: list[Span | None] = [None] * len(rows)
-        heads = await run.transaction.spans_many(spans, self._most, reverse=self.access.access.reverse)
+        heads = await run.transaction.spans_many(spans, most, reverse=self.access.access.reverse)
         for place, head in zip(places, heads, strict=True):
             groups[place], rests[place] = head.pairs, head.rest
         return await self._cursors(groups, rests, run)
 
     async def _cursors(self, groups: list[Pairs | None], rests: list[Span | None], run: Run) -> list[Cursor | None]:
         """A cursor for each group of entries and what is left of its span. One that has not begun holds nothing."""
-        access, reverse = self.access, self.access.access.reverse
+        access, reverse, fetches = self.access, self.access.access.reverse, self._scan.fetches
         entries = [entry for group in groups if group is not None for entry in group]
-        found = await fetched(access, entries, run, self._fetches)
+        found = await fetched(access, entries, run, fetches)
         if len(found) < len(entries):  # damaged files have lost a row
             return [None] * len(groups)
+        await self._scan.announce(found, run)
         counts = run.exec.usage.of(access.used)
         cursors: list[Cursor | None] = []
         at = 0
@@ -109,7 +112,7 @@ class ReadAhead:
                 cursors.append(None)
                 continue
             counts.scans += 1
-            more = None if rest is None else Fetched(access, Spans(run, [rest], reverse), run, self._fetches)
+            more = None if rest is None else Fetched(access, Spans(run, [rest], reverse), run, fetches)
             cursors.append(Listed(found[at : at + len(group)], more))
             at += len(group)
         return cursors

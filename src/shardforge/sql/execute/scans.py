@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import walk
 from shardforge.sql.bind.tree import ColumnId
@@ -12,7 +13,7 @@ from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
 from shardforge.sql.execute.entries import EntryReader
 from shardforge.sql.execute.expressions import Layout
-from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.operators import Expectant, Operator
 from shardforge.sql.execute.own_rows import OwnLast, has_own
 from shardforge.sql.execute.pairs import fetched, pairs
 from shardforge.sql.execute.read_ahead import ReadAhead
@@ -46,6 +47,7 @@ class TableScanOperator(Operator):
         self._in_any_order = not node.ordered and node.access.whole and self.access.primary
         self._by_row_key = self.access.single and self.access.primary and self._constant is None
         self._maker = self._remote_filter_maker()
+        self._expectant: Expectant | None = None
 
     def _without_search(self) -> ScanCondition | None:
         """The condition for the executions in which an inverted index is exact; None where there can be none."""
@@ -110,6 +112,22 @@ class TableScanOperator(Operator):
 
     def first_scan(self) -> Operator | None:
         return self
+
+    def judges_alike(self) -> bool:
+        """Whether its condition has no effect, and passes the same rows in every execution of a statement."""
+        return not self.may_wait and walk.references(self.node.condition).issubset(self.columns)
+
+    def announce_to(self, expectant: Expectant) -> None:
+        if self.judges_alike():
+            self._expectant = expectant
+
+    async def announce(self, found: Pairs, run: Run) -> None:
+        """These pairs were read ahead for its next executions."""
+        if self._expectant is not None:
+            try:
+                await self._expectant(self.rows(found, run), run)
+            except QueryError:  # an execution raises it, if it gets so far
+                return
 
     def open(self, run: Run) -> Cursor:
         return _OneRow(self, run) if self._by_row_key else _TableRows(self, run)
@@ -205,7 +223,7 @@ class Correlated:
     def read_ahead(self) -> ReadAhead | None:
         """The reader for the outer rows of one execution; None where the subquery does not begin with a look-up."""
         scan = self._scan
-        return None if scan is None else ReadAhead(scan.access, scan.fetches, self._given)
+        return None if scan is None else ReadAhead(scan, self._given)
 
     def enter(self, row: Row, run: Run) -> None:
         """Make a row the outer one."""

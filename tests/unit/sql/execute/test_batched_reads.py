@@ -94,6 +94,26 @@ async def test_a_subquery_that_fails_for_a_row_which_nobody_looks_at_is_read_ahe
         assert found == [(0,), (0,), (None,), (4,), (4,)]
 
 
+@pytest.mark.parametrize(
+    "join",
+    [
+        "JOIN item b ON b.id = a.size AND b.size > 3",
+        "LEFT JOIN item b ON b.id = a.size AND b.size > 3 LEFT JOIN item c ON c.id = coalesce(b.size, 1)",
+        "JOIN item b ON b.id = a.size AND b.size > o.id % 13",
+        "JOIN item b ON b.id = a.size + o.id",
+        "JOIN item b ON b.id = 600 / (40 - a.owner)",
+    ],
+)
+async def test_joins_in_a_subquery_find_the_same_partners_for_many_outer_rows_as_for_one(join: str) -> None:
+    async with filled() as session:
+        subquery = f"SELECT sum(b.size) FROM item a {join} WHERE a.owner = o.id"
+        # The guard is volatile, so the row that would divide by zero is read ahead.
+        query = f"SELECT CASE WHEN id + 0 * random() < 40 THEN ({subquery}) END FROM owner o WHERE id"
+        alone = [(await run(session, f"{query} = {owner}"))[0] for owner in range(20, 41)]
+        assert await run(session, f"{query} BETWEEN 20 AND 40 ORDER BY id") == alone
+        assert len(set(alone)) > 3
+
+
 async def test_the_first_rows_of_a_sort_are_those_of_the_whole_sort() -> None:
     choice = random.Random(3)
     async with filled() as session:

@@ -30,10 +30,11 @@ async def test_only_the_rows_that_get_to_a_subquery_are_read_ahead(monkeypatch: 
     async with running_node() as node:
         session = session_of(node)
         await run_script(session, TABLES)
-        rows = await run(session, "SELECT coalesce(cached, (SELECT n FROM u WHERE u.id = t.id)) FROM t")
-    assert rows == [(0 if n % 10 else -n,) for n in range(1, 301)]
-    # The first row shows how much the subquery reads. A statement that is declined at once runs twice.
-    assert batches == {tuple(range(20, 301, 10))}
+        for _ in range(2):
+            rows = await run(session, "SELECT coalesce(cached, (SELECT n FROM u WHERE u.id = t.id)) FROM t")
+            assert rows == [(0 if n % 10 else -n,) for n in range(1, 301)]
+    # A plan's first row shows how much the subquery reads. A statement that is declined at once runs twice.
+    assert batches == {tuple(range(20, 301, 10)), tuple(range(10, 301, 10))}
 
 
 async def test_rows_that_come_out_of_turn_or_twice_get_their_own_values() -> None:

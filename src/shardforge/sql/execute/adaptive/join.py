@@ -9,7 +9,7 @@ from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Listed
 from shardforge.sql.execute.index_join import IndexJoin
 from shardforge.sql.execute.joins import HashJoin
-from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.operators import Expectant, Operator
 from shardforge.sql.execute.pairs import entries_up_to
 
 FIRST_ENTRIES: Final = 100
@@ -33,6 +33,9 @@ class AdaptiveJoin(Operator):
 
     def first_scan(self) -> Operator | None:
         return self.look_ups.first_scan()
+
+    def announce_to(self, expectant: Expectant) -> None:
+        self.look_ups.announce_to(expectant)
 
     def open(self, run: Run) -> Cursor:
         return _Adapting(self, run)
