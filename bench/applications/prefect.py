@@ -159,6 +159,9 @@ class Prefect(Application):
             case "/flow_runs/filter" | "/task_runs/filter":  # the default order is that of the random ids
                 if body == sorted(body, key=lambda run: run["id"], reverse=True):
                     body.sort(key=lambda run: run["created"], reverse=True)
+            case "/flow_runs/history" | "/task_runs/history":  # the query has GROUP BY, but no ORDER BY
+                for interval in body:
+                    interval["states"].sort(key=lambda state: state["state_name"])
             case "/ui/task_runs/dashboard/counts":  # the clock decides which bucket a run falls into
                 body = {state: sum(bucket[state] for bucket in body) for state in ("completed", "failed")}
             case "/events/count-by/resource":  # a timer writes the events, so the latest ones may be missing
