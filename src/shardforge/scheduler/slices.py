@@ -39,6 +39,8 @@ young when it is full, and a look through it takes 30 ms.
 """
 IDLE_MAX: Final = 64
 """Stacks that are kept for the next step."""
+SPARE_STACKS: Final = 2
+"""Stacks that are made ahead for work inside other work, because one that is made there is not kept."""
 _STOPPED: Final = object()
 
 
@@ -176,16 +178,13 @@ class Scheduler:
 
     def stack(self) -> Stack:
         """A free stack."""
-        if self._idle:
-            return self._idle.pop()
-        made = Stack()
-        made.caller = getcurrent()
-        made.switch()
-        return made
+        if len(self._idle) <= SPARE_STACKS and not isinstance(getcurrent(), Stack):
+            self._idle.append(Stack.started())
+        return self._idle.pop() if self._idle else Stack.started()
 
     def keep(self, stack: Stack) -> None:
         """Keep a stack whose step is over."""
-        if len(self._idle) < IDLE_MAX:
+        if len(self._idle) < IDLE_MAX and not stack.nested:
             self._idle.append(stack)
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:

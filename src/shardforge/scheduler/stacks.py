@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from greenlet import GreenletExit, greenlet
+from greenlet import GreenletExit, getcurrent, greenlet
 
 
 class Stack(greenlet):  # type: ignore[misc]  # without types
@@ -12,6 +12,17 @@ class Stack(greenlet):  # type: ignore[misc]  # without types
 
     caller: greenlet
     """Where the event loop waits for this step."""
+    nested: bool
+    """It was made on another stack. It begins at that one's depth of recursion for good, so it may have little room."""
+
+    @classmethod
+    def started(cls) -> Stack:
+        """A new stack that waits for its first step."""
+        made = cls()
+        made.caller = getcurrent()
+        made.nested = isinstance(made.caller, Stack)
+        made.switch()
+        return made
 
     def run(self) -> None:
         """Take (function, arguments), give back [result, error]."""

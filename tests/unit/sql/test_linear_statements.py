@@ -49,6 +49,16 @@ async def dropped_one_by_one(session: Session) -> None:
         await run(session, f"DROP TABLE many.t{number}")
 
 
+@pytest.fixture
+def room_to_recurse():
+    """Binding 300 operators takes nearly all of Python's default limit. A server raises it too."""
+    limit = sys.getrecursionlimit()
+    sys.setrecursionlimit(2 * limit)
+    yield
+    sys.setrecursionlimit(limit)
+
+
+@pytest.mark.usefixtures("room_to_recurse")
 async def test_long_texts() -> None:
     async with running_node() as node:
         session = session_of(node)
