@@ -35,6 +35,8 @@ class Synapse(Application):
             "macaroon_secret_key": "yardstick",
             "log_config": "log.json",
             "bcrypt_rounds": 4,
+            # By default a silent user goes offline after 30 s, so a slower run would get other answers.
+            "presence": {"sync_online_timeout": "1h", "last_active_granularity": "1h", "idle_timeout": "2h"},
             "listeners": [
                 {
                     "bind_addresses": ["127.0.0.1"],
