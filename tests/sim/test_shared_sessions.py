@@ -7,6 +7,7 @@ import asyncio
 from shardforge.errors import QueryError
 from shardforge.ids import node_of_session
 from shardforge.scheduler.yielding import run_preemptible
+from shardforge.shard.descriptor import META_START
 from shardforge.sql.catalog.progress import CopyProgress
 from shardforge.sql.session.cluster import lock_view
 from shardforge.sql.session.cluster.notifications import NOTIFY
@@ -98,7 +99,9 @@ def test_views_show_the_whole_cluster_at_every_node() -> None:
             assert await client.value("SELECT max(tup_inserted) FROM pg_stat_database") == 1
             assert await client.rows("SELECT pid, tuples_processed FROM pg_stat_progress_copy") == [(pids[0], 5)]
             document = await run_preemptible(lock_view.document, cluster[node].instance)
-            assert [(row["table"], row["pid"]) for row in document["rows"]] == [("t", pids[1]), ("t", pids[0])]
+            # A new cluster writes system keys of its own at about this time.
+            rows = [row for row in document["rows"] if bytes.fromhex(row["key"]) < META_START]
+            assert [(row["table"], row["pid"]) for row in rows] == [("t", pids[1]), ("t", pids[0])]
         await holder.run("COMMIT")
         assert await asyncio.gather(*waits) == ["ok"] * 3
         cluster.pause(3)
