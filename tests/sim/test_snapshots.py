@@ -32,8 +32,11 @@ def _simulate(seed: int) -> Report:
 
 @pytest.mark.parametrize("first", slow_after(1, range(300, 300 + SEEDS, BATCH)))
 def test_nothing_is_wrong_when_snapshots_are_cut_off(first: int) -> None:
+    """Not every seed cuts a snapshot off, so a batch with too few goes on with further seeds."""
     interruptions = 0
-    for seed in range(first, first + BATCH):
+    for seed in range(first, first + 4 * BATCH):
+        if seed >= first + BATCH and interruptions >= BATCH // 2:
+            break
         report = _simulate(seed)
         assert not report.violations, report
         interruptions += report.interruptions
