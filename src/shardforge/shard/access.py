@@ -77,6 +77,8 @@ class Shard:
         self.leader = leader
         """The leader, if it is in this process."""
         self.retired = False
+        self.recovering_at = 0.0
+        """When the span's next leader last said that it is still finding its intents."""
         self.listeners: list[Callable[[], None]] = []
         """Each is called when it is retired."""
         self._access = access
@@ -133,7 +135,9 @@ class Shard:
                 access.forget(self)
             elif data:
                 return decode(data, of_calls=False)
-            elif access.now() - heard > UNREACHABLE_SECONDS or access.failure(self) is not None:
+            elif (
+                access.now() - max(heard, self.recovering_at) > UNREACHABLE_SECONDS or access.failure(self) is not None
+            ):
                 raise self._unreachable()
             elif not self.retired:
                 access.search()
@@ -245,6 +249,8 @@ class Access:
         """The number of the last call. A process that starts again does not use its former numbers."""
         self.listeners: list[Callable[[], None]] = []
         """Each is called when the map has changed."""
+        self.recovering: list[Location] = []
+        """The leaders here that are finding their intents. Their tenure is still 0, so release 0.3.0 ignores them."""
         self.replica_reads = 0
         """How often a replica was read here that another node leads."""
         self._read: list[Shard] = []
@@ -310,7 +316,10 @@ class Access:
     def learn(self, location: Location, leader: Leader | None = None) -> None:
         """A leader has said what it leads."""
         span = location.descriptor.span
-        if all(shard.age < location.tenure for shard, _, _ in self.router.shards_of(span.start, span.end)):
+        if not location.tenure:
+            for shard, _, _ in self.router.shards_of(span.start, span.end):
+                shard.recovering_at = self.now()
+        elif all(shard.age < location.tenure for shard, _, _ in self.router.shards_of(span.start, span.end)):
             self._install(Shard(self, location.descriptor, location.tenure, location.node, leader))
 
     def seed(self, descriptors: Iterable[ShardDescriptor]) -> None:
@@ -345,6 +354,8 @@ class Access:
         if self.now() - self._searched < PAUSE_SECONDS_MIN:
             return
         self._searched = self.now()
+        for location in self.recovering:
+            self.learn(location)
         for node in self._nodes():
             if node != self.host.node and node not in self._searches:
                 asked = self._searches[node] = self.network.call(node, LOCATE, b"", LOCATE_SECONDS)
@@ -363,7 +374,8 @@ class Access:
                 self.learn(location)
 
     def _on_locate(self, _sender: NodeId, _body: bytes) -> bytes:
-        return pack([shard.leader.location for shard in self.router.shards if shard.leader is not None])
+        serving = [shard.leader.location for shard in self.router.shards if shard.leader is not None]
+        return pack(serving + self.recovering)
 
 
 async def ask_all(calls: Sequence[tuple[Shard, Call]]) -> list[Any]:

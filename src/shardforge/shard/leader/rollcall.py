@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from typing import Final
 
 import msgspec
@@ -56,7 +57,7 @@ async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
     leaders, pause = leader.leaders, AGAIN_SECONDS
     while not leader.tenure:
         try:
-            await _take_office(leader)
+            await _take_office(leader, first=pause == AGAIN_SECONDS)
         except DatabaseError as error:
             log.debug("shard %d is not served yet: %s", leader.replica.id, error)
             if isinstance(error, DamageError):
@@ -83,18 +84,30 @@ async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
     leader.changed.send()
 
 
-async def _take_office(leader: Leader) -> None:
+async def _take_office(leader: Leader, *, first: bool) -> None:
     replica = leader.replica
     # Whatever an earlier tenure of this replica has proposed comes before this entry.
     if await leader.ordered(Miss(Timestamp(0), (), ())) is not Outcome.APPLIED:
         raise MovedError
     if replica.id == META_SHARD:
         leader.leaders.authority.begin(replica)
-    await preemptible(recover_marks(leader, leader.leaders.blocking))
+    with _awaited(leader) if first else nullcontext():  # nobody waits for a leader that fails again and again
+        await preemptible(recover_marks(leader, leader.leaders.blocking))
     tenure = await leader.oracle.reach(INFINITY)  # the shard may hold the rows of a reserved timestamp
     while not leader.lease.held():  # so the next leader draws a later one
         await leader.leaders.host.heard()
     leader.tenure, replica.prepared = tenure, leader.prepared
+
+
+@contextmanager
+def _awaited(leader: Leader) -> Iterator[None]:
+    """Keep the shard's callers from giving up. Finding the intents of a large transaction may take long."""
+    recovering, location = leader.leaders.access.recovering, leader.location
+    recovering.append(location)
+    try:
+        yield
+    finally:
+        recovering.remove(location)
 
 
 async def _claims_of(leader: Leader, start: int, node: NodeId) -> list[Claim]:

@@ -1,0 +1,37 @@
+"""Statements beside a new leader that takes long to find its shard's intents."""
+
+import asyncio
+
+import pytest
+
+from shardforge.errors import StorageError
+from shardforge.shard.access import UNREACHABLE_SECONDS
+from shardforge.shard.leader import rollcall
+from shardforge.shard.leader.recovery import recover_marks
+from tests.sim.scenes import run_scene
+
+pytestmark = pytest.mark.interpreted
+
+
+async def slow(shard, blocking):
+    await asyncio.sleep(2 * UNREACHABLE_SECONDS)
+    await recover_marks(shard, blocking)
+
+
+async def failing(_shard, _blocking):
+    await asyncio.sleep(1)
+    raise StorageError("there is no room")
+
+
+@pytest.mark.parametrize(("recovery", "outcome"), [(slow, "ok"), (failing, "57P03")])
+def test_statements_wait_for_a_slow_leader_but_not_for_one_that_keeps_failing(recovery, outcome, monkeypatch):
+    async def scene(cluster):
+        clients = [await cluster.session(node) for node in (1, 2, 3)]
+        await clients[0].run("CREATE TABLE t (id int PRIMARY KEY)")
+        keys = cluster.ids_in(1)
+        monkeypatch.setattr(rollcall, "recover_marks", recovery)
+        await cluster.lead(1, cluster.leader_of(1) % 3 + 1)
+        inserts = [client.start(f"INSERT INTO t VALUES ({keys.pop()})") for client in clients]
+        assert await asyncio.gather(*inserts) == [outcome] * 3
+
+    run_scene(scene)
