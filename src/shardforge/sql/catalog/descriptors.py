@@ -13,13 +13,14 @@ from typing import Final, TypeAlias
 import msgspec
 
 from shardforge.ids import TableId
-from shardforge.sql.catalog.grants import AccessList, DefaultPrivileges, Grant
+from shardforge.sql.catalog.grants import AccessList, DefaultPrivileges, Grant, Membership
 from shardforge.sql.catalog.indexes import Index as Index
 from shardforge.sql.catalog.indexes import IndexColumn as IndexColumn
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
 from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING
 
 ROWID_COLUMN = 2000
 """Column id of the hidden row number of a table without a primary key: above every attnum (PostgreSQL: 1600)."""
@@ -509,6 +510,11 @@ class Database(msgspec.Struct, frozen=True):
     settings: dict[int, dict[str, str]] = {}
     """The initial settings of sessions in this database, by role; 0 stands for all roles."""
 
+    @property
+    def postgresql_version(self) -> int:
+        """The major version that the database tells, and whose catalog tables it has."""
+        return int(self.settings.get(0, {}).get(VERSION_SETTING, DEFAULT_VERSION))
+
 
 class Role(msgspec.Struct, frozen=True):
     """A user or group. `verifier` is PostgreSQL's SCRAM-SHA-256 secret text."""
@@ -532,3 +538,5 @@ class Role(msgspec.Struct, frozen=True):
     """The roles of `member_of` for which this role has the admin option."""
     checked: bool = False
     """Whether the role was made or changed since privileges are checked. Before, every login could do everything."""
+    memberships: tuple[Membership, ...] = ()
+    """The grants behind those roles of `member_of` for which an option INHERIT or SET was chosen."""

@@ -31,3 +31,15 @@ class DefaultPrivileges(msgspec.Struct, frozen=True):
     kind: str
     """pg_default_acl.defaclobjtype."""
     acl: tuple[Grant, ...]
+
+
+class Membership(msgspec.Struct, frozen=True):
+    """One grant of a role to a member. Grants by several grantors add up."""
+
+    role: int
+    admin: bool = False
+    inherit: bool | None = None
+    """None: the member's attribute INHERIT decides, as in PostgreSQL 15."""
+    may_set: bool = True
+    grantor: str = ""
+    """The name behind GRANTED BY, if one was given. It only keeps the grants apart."""

@@ -267,5 +267,5 @@ def sequence_as_table(sequence: SequenceDescriptor, schema: str) -> VirtualTable
     return VirtualTable(sequence.id, schema, sequence.name, columns, rows, kind="S")
 
 
-VirtualTables: TypeAlias = Mapping[tuple[str, str], VirtualTable]
-"""Catalog tables by schema and name."""
+VirtualTables: TypeAlias = Mapping[int, Mapping[tuple[str, str], VirtualTable]]
+"""Catalog tables by the major version of PostgreSQL, and then by schema and name."""

@@ -44,7 +44,7 @@ from shardforge.sql.catalog.named_objects import (
 )
 from shardforge.sql.catalog.parts import Parts
 from shardforge.sql.catalog.referrers import Referrers
-from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.relations import VirtualTable, VirtualTables
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import PREDEFINED
 from shardforge.sql.catalog.routines import RoutineIndex
@@ -153,7 +153,7 @@ class CatalogSnapshot:
         "derived",
         "statistics",
         "version",
-        "virtual",
+        "virtual_by_version",
     )
 
     def __init__(
@@ -165,7 +165,7 @@ class CatalogSnapshot:
         databases: Mapping[int, Database],
         roles: Mapping[int, Role],
         types: Iterable[UserType],
-        virtual: Mapping[tuple[str, str], VirtualTable],
+        virtual: VirtualTables,
         extensions: Iterable[Extension] = (),
         routines: Iterable[Routine] = (),
         objects: Iterable[NamedObject] = (),
@@ -178,7 +178,7 @@ class CatalogSnapshot:
         self.changes: tuple[Change, ...] = ()
         """The session's own uncommitted changes, when this is an overlay."""
         self.statistics = DatabaseStatistics({}, {})
-        self.virtual = virtual
+        self.virtual_by_version = virtual
         self.derived: dict[object, Any] = {}
         """Caches that all snapshots which descend from this one share. Their users check what still holds."""
         self.extensions = Extensions(extensions)
@@ -309,6 +309,11 @@ class CatalogSnapshot:
             del self._by_name[schema_id, name]
 
     # ---- relations -------------------------------------------------------------------------------
+
+    @property
+    def virtual(self) -> Mapping[tuple[str, str], VirtualTable]:
+        """The catalog tables of the version that the database tells, by schema and name."""
+        return self.virtual_by_version.get(self.database.postgresql_version, {})
 
     def relation(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> Relation | None:
         """The relation that a name means; 3F000 when the named schema does not exist."""

@@ -16,6 +16,7 @@ from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.database_copies import copy_database
 from shardforge.sql.ddl.names import checked_name, database_named
 from shardforge.sql.ddl.replication.following import check_no_slots
+from shardforge.sql.ddl.session_defaults import settings_from
 from shardforge.sql.parse.options import options_by_name
 
 _FIXED: Final = {
@@ -92,6 +93,7 @@ async def create_database(ddl: Ddl, node: Node) -> str:
         ctype=ctype,
         template=flags.get("is_template", False),
         closed=not flags.get("allow_connections", True),
+        settings=settings_from(template),
     )
     await ddl.put(database)
     await copy_database(ddl, template, database)

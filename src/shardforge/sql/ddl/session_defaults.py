@@ -11,10 +11,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.descriptors import Database
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import database_named
 from shardforge.sql.ddl.privileges.roles import changeable
 from shardforge.sql.ddl.set_clauses import stored_setting
+from shardforge.sql.pgdata.releases import VERSION_SETTING, only_for_databases
 
 SUPERUSERS: Final = frozenset({"session_replication_role", "log_statement", "log_min_duration_statement"})
 """Settings that only superusers may change: they switch off triggers and foreign keys, or the log."""
@@ -31,6 +33,8 @@ async def alter_role_settings(ddl: Ddl, node: Node) -> str:
         if not node.get("database"):
             raise unsupported("ALTER ROLE ALL SET for all databases")
         return await _set_in_database(ddl, node["database"], node["setstmt"], 0, "ALTER ROLE")
+    if node["setstmt"].get("name", "").lower() == VERSION_SETTING:
+        raise only_for_databases()
     role = changeable(ddl, ddl.role(node["role"]))
     if access is not None and not access.role.create_role and role.id != access.role.id:
         raise QueryError("permission denied", "42501")
@@ -43,6 +47,12 @@ async def alter_role_settings(ddl: Ddl, node: Node) -> str:
 async def alter_database_settings(ddl: Ddl, node: Node) -> str:
     """ALTER DATABASE ... SET."""
     return await _set_in_database(ddl, node["dbname"], node["setstmt"], 0, "ALTER DATABASE")
+
+
+def settings_from(template: Database) -> dict[int, dict[str, str]]:
+    """The settings of a new database. It takes only the version, for which the template's views were written."""
+    version = template.settings.get(0, {}).get(VERSION_SETTING)
+    return {} if version is None else {0: {VERSION_SETTING: version}}
 
 
 async def _set_in_database(ddl: Ddl, name: str, setting: Node, role: int, tag: str) -> str:

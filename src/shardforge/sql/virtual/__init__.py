@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from importlib import import_module
 
-from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.relations import VirtualTables
+from shardforge.sql.pgdata.releases import VERSIONS
 from shardforge.sql.virtual.base import all_tables
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
@@ -46,8 +47,8 @@ _MODULES = (
 )
 
 
-def virtual_tables() -> dict[tuple[str, str], VirtualTable]:
-    """Every catalog table, by schema and name."""
+def virtual_tables() -> VirtualTables:
+    """The catalog tables of every version that a database can tell."""
     for module in _MODULES:
         import_module(f"{__name__}.{module}")
-    return all_tables()
+    return {version: all_tables(version) for version in VERSIONS}

@@ -1,8 +1,11 @@
 """The registry of catalog tables: their columns come from a data file, and their rows from functions.
 
-`data/relations.tsv` holds PostgreSQL 15's own catalog relations with oid, kind and columns. A module of this package
+`data/relations.tsv` holds PostgreSQL's own catalog relations with oid, kind and columns. A module of this package
 gives one its rows with `@rows_of("pg_class")`: a function of the context that yields one dictionary per row; a
 column that is not in it is NULL. A relation in `EMPTY` truly has no rows here; one that is in neither does not exist.
+
+A column or a relation that only some versions of PostgreSQL have ends with their span, such as `16-`. The dictionaries
+have the columns of all versions, and each version takes its own.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from typing import Any, Final
 
 from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.relations import Find, Rows, VirtualContext, VirtualTable
+from shardforge.sql.pgdata.releases import versions_in
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.kept_rows import Section, find_rows, printed
 
@@ -39,6 +43,7 @@ EMPTY: Final = frozenset(
         "pg_seclabel",
         "pg_seclabels",
         "pg_shseclabel",
+        "pg_stat_io",
         "pg_stat_progress_analyze",
         "pg_stat_progress_basebackup",
         "pg_stat_progress_cluster",
@@ -95,11 +100,12 @@ def lines_of(name: str) -> list[list[str]]:
     return [line.split("\t") for line in text.splitlines()]
 
 
-def _columns(text: str) -> tuple[Column, ...]:
-    columns = []
-    for number, part in enumerate(text.split(" "), start=1):
-        name, type_oid, not_null = part.rsplit(":", 2)
-        columns.append(Column(number, name, int(type_oid), not_null=not_null == "1"))
+def _columns(text: str, version: int) -> tuple[Column, ...]:
+    columns: list[Column] = []
+    for part in text.split(" "):
+        name, type_oid, not_null, *span = part.split(":")
+        if not span or version in versions_in(*span):
+            columns.append(Column(len(columns) + 1, name, int(type_oid), not_null=not_null == "1"))
     return tuple(columns)
 
 
@@ -128,14 +134,16 @@ def _no_rows(ctx: VirtualContext) -> Iterable[Record]:
 
 
 @cache
-def all_tables() -> dict[tuple[str, str], VirtualTable]:
-    """Every catalog table that has a generator or is empty, by schema and name."""
+def all_tables(version: int) -> dict[tuple[str, str], VirtualTable]:
+    """Every catalog table of a version that has a generator or is empty, by schema and name."""
     found = {}
-    for schema, name, oid, kind, type_oid, columns_text in lines_of("relations"):
+    for schema, name, oid, kind, type_oid, columns_text, *span in lines_of("relations"):
+        if span and version not in versions_in(*span):
+            continue
         make = _MAKERS.get((schema, name)) or (_no_rows if name in EMPTY else None)
         if make is None and (schema, name) not in _SECTIONS:
             continue
-        columns = _columns(columns_text)
+        columns = _columns(columns_text, version)
         find: Find | None = None
         if make is not None:
             rows = _generator(make, columns)

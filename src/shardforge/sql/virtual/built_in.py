@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types import oids
-from shardforge.sql.virtual.base import Make, Record, all_tables, lines_of, rows_of
+from shardforge.sql.virtual.base import Make, Record, lines_of, rows_of
 
 TABLES: Final = ("pg_amop", "pg_amproc", "pg_conversion")
 _TEXTS: Final = frozenset({oids.NAME, oids.CHAR})
@@ -21,7 +21,7 @@ def _reader(type_oid: int) -> Callable[[str], Any]:
 
 def _rows(name: str) -> Make:
     def rows(ctx: VirtualContext) -> Iterator[Record]:
-        columns = all_tables()["pg_catalog", name].columns
+        columns = ctx.snapshot.virtual["pg_catalog", name].columns
         readers = [(column.name, _reader(column.type_oid)) for column in columns]
         for line in lines_of(name):
             yield {column: read(text) for (column, read), text in zip(readers, line, strict=True)}

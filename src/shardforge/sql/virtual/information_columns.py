@@ -13,7 +13,7 @@ from shardforge.sql.catalog.descriptors import Column, Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.stored.definitions import Definitions, columns_in
 from shardforge.sql.stored.shown import Reader
-from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
 from shardforge.sql.virtual.information_types import collation_facts, facts_below, type_facts
 from shardforge.sql.virtual.kept_rows import Printed
@@ -24,7 +24,7 @@ from shardforge.sql.virtual.listings import schema_name
 def columns(ctx: VirtualContext) -> Iterator[Record]:
     """The columns of the catalog's own tables and views."""
     database = ctx.snapshot.database.name
-    for (schema, name), virtual in all_tables().items():
+    for (schema, name), virtual in ctx.snapshot.virtual.items():
         for column in virtual.columns:
             yield _column(ctx, database, schema, name, virtual, column, None)
 

@@ -15,7 +15,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.roles import DATABASE_OWNER
 from shardforge.sql.stored.printer import Style, view_text
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, reader_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, reader_of, rows_of
 from shardforge.sql.virtual.listings import owner_name, schema_name
 
 INFORMATION: Final = "information_schema"
@@ -48,7 +48,7 @@ def schemata(ctx: VirtualContext) -> Iterator[Record]:
 def tables(ctx: VirtualContext) -> Iterator[Record]:
     """The catalog's own tables and views."""
     database = ctx.snapshot.database.name
-    for (schema, name), virtual in all_tables().items():
+    for (schema, name), virtual in ctx.snapshot.virtual.items():
         yield {
             "table_catalog": database,
             "table_schema": schema,

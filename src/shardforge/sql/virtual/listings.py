@@ -8,7 +8,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.stored.printer import Style, rule_text, view_text
 from shardforge.sql.stored.rules import ruled
-from shardforge.sql.virtual.base import Record, all_tables, reader_of, rows_of
+from shardforge.sql.virtual.base import Record, reader_of, rows_of
 from shardforge.sql.virtual.relations import visible_indexes
 
 
@@ -29,7 +29,7 @@ def schema_name(ctx: VirtualContext, oid: int) -> str:
 def pg_tables(ctx: VirtualContext) -> Iterator[Record]:
     """Tables, the catalog's included."""
     flags = {"hasindexes": False, "hasrules": False, "hastriggers": False, "rowsecurity": False}
-    for (schema, name), virtual in all_tables().items():
+    for (schema, name), virtual in ctx.snapshot.virtual.items():
         if virtual.kind == "r":
             yield {
                 **flags,

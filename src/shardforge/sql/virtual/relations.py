@@ -107,6 +107,7 @@ def _class(**fields: Any) -> Record:
         "relpages": 0,
         "reltuples": -1.0,
         "relallvisible": 0,
+        "relallfrozen": 0,
         "reltoastrelid": 0,
         "relhasindex": False,
         "relisshared": False,
@@ -131,7 +132,7 @@ def _class(**fields: Any) -> Record:
 
 
 @cache
-def _system_classes() -> tuple[Record, ...]:
+def _system_classes(version: int) -> tuple[Record, ...]:
     return tuple(
         _class(
             oid=t.id,
@@ -145,7 +146,7 @@ def _system_classes() -> tuple[Record, ...]:
             relfilenode=0,
             relhasrules=t.kind == "v",
         )
-        for t in all_tables().values()
+        for t in all_tables(version).values()
     )
 
 
@@ -157,7 +158,7 @@ def persistence(relation: Any) -> str:
 @kept_rows_of("pg_class")
 def pg_class(ctx: VirtualContext) -> Iterator[Record]:
     """The catalog's own tables."""
-    yield from _system_classes()
+    yield from _system_classes(ctx.snapshot.database.postgresql_version)
 
 
 @kept_rows_of("pg_class")
@@ -296,10 +297,10 @@ def _attribute(relation_oid: int, number: int, name: str, type_oid: int, **field
 
 
 @cache
-def _system_attributes() -> tuple[Record, ...]:
+def _system_attributes(version: int) -> tuple[Record, ...]:
     return tuple(
         _attribute(t.id, c.id, c.name, c.type_oid, attnotnull=c.not_null, attcollation=_C * collatable(c.type_oid))
-        for t in all_tables().values()
+        for t in all_tables(version).values()
         for c in t.columns
     )
 
@@ -354,7 +355,7 @@ _SYSTEM_COLUMNS: Final = (
 @kept_rows_of("pg_attribute")
 def pg_attribute(ctx: VirtualContext) -> Iterator[Record]:
     """The columns of the catalog's own tables."""
-    yield from _system_attributes()
+    yield from _system_attributes(ctx.snapshot.database.postgresql_version)
 
 
 @kept_rows_of("pg_attribute")

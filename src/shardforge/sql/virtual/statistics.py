@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types import oids
-from shardforge.sql.virtual.base import Record, all_tables, rows_of
+from shardforge.sql.virtual.base import Record, rows_of
 from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.relations import visible_indexes
 
@@ -34,6 +34,8 @@ def pg_stat_database(ctx: VirtualContext) -> Iterator[Record]:
             "tup_updated": figures.updated,
             "tup_deleted": figures.deleted,
             "conflicts": 0,
+            "parallel_workers_to_launch": 0,
+            "parallel_workers_launched": 0,
             "temp_files": 0,
             "temp_bytes": 0,
             "blk_read_time": 0.0,
@@ -45,9 +47,9 @@ def pg_stat_database(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_stat_database_conflicts")
 def pg_stat_database_conflicts(ctx: VirtualContext) -> Iterator[Record]:
     """Queries that were cancelled for the sake of recovery: a replica never cancels one to apply its log."""
-    causes = ("confl_tablespace", "confl_lock", "confl_snapshot", "confl_bufferpin", "confl_deadlock")
+    causes = ("tablespace", "lock", "snapshot", "bufferpin", "deadlock", "active_logicalslot")
     for database in ctx.snapshot.databases():
-        yield {"datid": database.id, "datname": database.name, **dict.fromkeys(causes, 0)}
+        yield {"datid": database.id, "datname": database.name, **{f"confl_{cause}": 0 for cause in causes}}
 
 
 @rows_of("pg_stat_user_tables")
@@ -70,10 +72,13 @@ def pg_stat_tables(ctx: VirtualContext) -> Iterator[Record]:
             "n_tup_upd": figures.updated,
             "n_tup_del": figures.deleted,
             "n_tup_hot_upd": 0,
+            "n_tup_newpage_upd": 0,
             "n_live_tup": figures.live,
             "n_dead_tup": figures.dead,
             "vacuum_count": 0,
             "autovacuum_count": 0,
+            "total_vacuum_time": 0.0,
+            "total_autovacuum_time": 0.0,
             "n_mod_since_analyze": samples.mod_since_analyze,
             "last_analyze": samples.last_analyze_time,
             "last_autoanalyze": samples.last_autoanalyze_time,
@@ -132,10 +137,20 @@ def pg_statio_sequences(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_stat_bgwriter")
 def pg_stat_bgwriter(ctx: VirtualContext) -> Iterator[Record]:
-    """There are no checkpoints and no shared buffers, so all counts are 0: the log makes every commit durable."""
-    columns = all_tables()["pg_catalog", "pg_stat_bgwriter"].columns
+    """There are no shared buffers, so all counts are 0."""
+    yield _zeros(ctx, "pg_stat_bgwriter")
+
+
+@rows_of("pg_stat_checkpointer")
+def pg_stat_checkpointer(ctx: VirtualContext) -> Iterator[Record]:
+    """There are no checkpoints, so all counts are 0: the log makes every commit durable."""
+    yield _zeros(ctx, "pg_stat_checkpointer")
+
+
+def _zeros(ctx: VirtualContext, view: str) -> Record:
+    columns = ctx.snapshot.virtual["pg_catalog", view].columns
     zeros = {column.name: 0.0 if column.type_oid == oids.FLOAT8 else 0 for column in columns}
-    yield {**zeros, "stats_reset": ctx.started_us}
+    return {**zeros, "stats_reset": ctx.started_us}
 
 
 @rows_of("pg_stat_archiver")

@@ -33,7 +33,7 @@ async def test_each_row_is_followed_by_a_yield(table):
 
 async def test_rows_about_sessions_and_locks_are_made_while_these_come_and_go(monkeypatch):
     monkeypatch.setattr(slices, "SLICE_SECONDS", -1.0)
-    views = [name for _, name in all_tables() if name.startswith(("pg_lock", "pg_stat_"))]
+    views = [name for _, name in all_tables(15) if name.startswith(("pg_lock", "pg_stat_"))]
     async with running_node() as node:
         holder, reader = session_of(node), session_of(node)
         await run_script(holder, "; ".join(f"CREATE TABLE t{n} (id int PRIMARY KEY)" for n in range(6)))

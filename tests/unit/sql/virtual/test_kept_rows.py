@@ -62,7 +62,7 @@ def compare(session: Session, random: Random) -> None:
     parts = Parts(snapshot.relations_by_id, snapshot.domains(), None)
     for name in Parts.__slots__:
         assert getattr(snapshot.parts, name) == getattr(parts, name), name
-    for table in virtual_tables().values():
+    for table in virtual_tables()[15].values():
         if table.find is None or random.random() < (0.85 if table.name in LARGE else 0.3):
             continue
         fresh = list(table.rows(context))

@@ -135,7 +135,9 @@ class Decoder:
         rows = [row async for rows in rows_at(session.coordinator, _Spans((), _CATALOG), since) for _, row in rows]
         described = [(KIND_OF[type(found)], database, found) for database, found in map(codec.decode_row, each(rows))]
         decoder._era = _Era(
-            snapshots_of(described, session.catalog.virtual)[session.catalog.database.id], names, decoder._form
+            snapshots_of(described, session.catalog.virtual_by_version)[session.catalog.database.id],
+            names,
+            decoder._form,
         )
         decoder._feed = await Feed.open(session.coordinator, decoder._era.spans, session.instance.spill, since)
         return decoder

@@ -21,6 +21,7 @@ from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.replication.slots import SLOTS_MAX
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
+from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING, VERSIONS, only_for_databases
 from shardforge.sql.plan import SWITCHES
 from shardforge.sql.routines.extra_checks import checks_in
 from shardforge.sql.session.settings import ignored_parameters
@@ -210,6 +211,23 @@ def _planner_off(value: str) -> str:
     return ",".join(names)
 
 
+def told_as(version: int) -> dict[str, str]:
+    """The parameters by which a database tells a major version of PostgreSQL."""
+    return {
+        VERSION_SETTING: str(version),
+        "server_version": f"{version}.0 (ShardForge)",
+        "server_version_num": f"{version}0000",
+    }
+
+
+def _version(value: str) -> str:
+    if value not in map(str, VERSIONS):
+        hint = f"Available values: {', '.join(map(str, VERSIONS))}."
+        raise QueryError(f'invalid value for parameter "{VERSION_SETTING}": "{value}"', "22023", hint=hint)
+    return value
+
+
+_TOLD = told_as(DEFAULT_VERSION)
 _ISOLATION = _one_of("read committed", "repeatable read", "serializable", "read uncommitted")
 
 _TABLE = [
@@ -273,8 +291,8 @@ _TABLE = [
     Parameter("row_security", "on", switch),
     Parameter("search_path", '"$user", public', _search_path),
     Parameter("server_encoding", "UTF8", _any, reported=True, read_only=True),
-    Parameter("server_version", "15.0 (ShardForge)", _any, reported=True, read_only=True),
-    Parameter("server_version_num", "150000", _any, read_only=True),
+    Parameter("server_version", _TOLD["server_version"], _any, reported=True, read_only=True),
+    Parameter("server_version_num", _TOLD["server_version_num"], _any, read_only=True),
     Parameter("session_authorization", "shardforge", _any, reported=True, read_only=True),
     Parameter("session_replication_role", "origin", _one_of("origin", "replica", "local")),
     Parameter("shardforge.as_of_system_time", "", _past),
@@ -287,6 +305,7 @@ _TABLE = [
     Parameter("shardforge.columnar", "on", switch),
     Parameter("shardforge.commit_key", "", _commit_key),
     Parameter("shardforge.planner_off", "", _planner_off),
+    Parameter(VERSION_SETTING, _TOLD[VERSION_SETTING], _version, read_only=True),
     Parameter("shardforge.skip_damaged", "off", switch),
     Parameter("shardforge.consistency_level", "strong", _one_of("strong", "bounded", "eventual")),
     Parameter("shared_buffers", "128MB", _any, read_only=True),
@@ -360,6 +379,8 @@ def normalized(name: str, value: str, current: str | None = None) -> str:
     `current` is what it was until now: a new DateStyle may leave a part of it.
     """
     found = parameter(name)
+    if found.name == VERSION_SETTING:
+        raise only_for_databases()
     if found.read_only:
         raise QueryError(f'parameter "{found.name}" cannot be changed', "55P02")
     if found.name == "DateStyle" and current is not None:

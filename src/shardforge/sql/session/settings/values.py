@@ -12,6 +12,7 @@ from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.relations import Setting
 from shardforge.sql.ddl.session_defaults import SUPERUSERS
+from shardforge.sql.pgdata.releases import DEFAULT_VERSION
 from shardforge.sql.session.settings.parameter_types import without_unit
 from shardforge.sql.session.settings.parameters import (
     PARAMETERS,
@@ -20,6 +21,7 @@ from shardforge.sql.session.settings.parameters import (
     milliseconds,
     normalized,
     parameter,
+    told_as,
 )
 from shardforge.sql.session.settings.roles import IDENTITY, NO_ROLE, ROLE, SESSION, Identities
 from shardforge.txn.coordinator import Isolation
@@ -58,6 +60,7 @@ class Settings:
         self.version = 0
         self._defaults_version = -1
         """Grows with every change."""
+        self._postgresql_version: int = DEFAULT_VERSION
         self.restricted = False
         """Whether a table owner's code runs for this session's user: see `session.settings.restricted`."""
         self.changed: set[str] = set()
@@ -272,6 +275,13 @@ class Settings:
         self._session[name] = self._current[name] = self._reset[name] = value
         self.changed.add(name)
         self._refresh()
+
+    def tell_version(self, version: int) -> None:
+        """Tell the version of PostgreSQL whose catalog tables the session's database has now."""
+        if version != self._postgresql_version:
+            self._postgresql_version = version
+            for name, value in told_as(version).items():
+                self.force(name, value)
 
     def inherit(self, defaults: Mapping[str, str]) -> None:
         """Follow new defaults of the cluster, outside any transaction. What the session has SET stays."""
