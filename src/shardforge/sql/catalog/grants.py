@@ -1,10 +1,19 @@
-"""Access lists: the privileges granted on objects, and the default privileges of future objects."""
+"""Access lists: the privileges granted on objects, and the default privileges of future objects.
+
+PostgreSQL 17 added MAINTAIN to a table's ALL. An item with all seven older rights therefore implies MAINTAIN once its
+database tells 17, as it would after a dump and a restore. So a change of the version rewrites no list.
+"""
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
+
+from shardforge.sql.functions.system.privileges import DEFAULTS, MAINTAIN, MAINTAIN_SINCE
+
+_ALL_BEFORE_MAINTAIN: Final = DEFAULTS["r"][1]
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -16,10 +25,47 @@ class Grant(msgspec.Struct, frozen=True):
     grantor: int
     options: str = ""
     """The rights that have the grant option."""
+    explicit: bool = False
+    """Whether the letters alone decide about MAINTAIN."""
 
 
 AccessList: TypeAlias = tuple[Grant, ...] | None
 """An object's grants; None when nothing was granted or revoked, so the defaults hold."""
+
+
+def _implied(letters: str) -> str:
+    return letters + MAINTAIN if letters == _ALL_BEFORE_MAINTAIN else letters
+
+
+def _without_maintain(grant: Grant) -> Grant:
+    return Grant(
+        grant.grantee, grant.rights.removesuffix(MAINTAIN), grant.grantor, grant.options.removesuffix(MAINTAIN)
+    )
+
+
+def spelled_out(grants: tuple[Grant, ...], version: int) -> tuple[Grant, ...]:
+    """A stored list with a letter for every right that it gives in a database of this version."""
+    if version < MAINTAIN_SINCE:
+        return grants
+    return tuple(
+        g if g.explicit else replace(g, rights=_implied(g.rights), options=_implied(g.options)) for g in grants
+    )
+
+
+def as_stored(grants: tuple[Grant, ...], version: int) -> tuple[Grant, ...]:
+    """The reverse of `spelled_out`. An item keeps the form of older releases if that means the same."""
+    plain = tuple(map(_without_maintain, grants))
+    return tuple(
+        old if (meant.rights, meant.options) == (grant.rights, grant.options) else replace(grant, explicit=True)
+        for grant, old, meant in zip(grants, plain, spelled_out(plain, version), strict=True)
+    )
+
+
+def as_shown(grants: tuple[Grant, ...], version: int) -> tuple[Grant, ...]:
+    """A stored list with the letters that clients of this version know."""
+    if version >= MAINTAIN_SINCE:
+        return spelled_out(grants, version)
+    return tuple(grant for grant in map(_without_maintain, grants) if grant.rights)
 
 
 class DefaultPrivileges(msgspec.Struct, frozen=True):
@@ -42,4 +88,4 @@ class Membership(msgspec.Struct, frozen=True):
     """None: the member's attribute INHERIT decides, as in PostgreSQL 15."""
     may_set: bool = True
     grantor: str = ""
-    """The name behind GRANTED BY, if one was given. It only keeps the grants apart."""
+    """The name of who gave it, if that is known. It only keeps the grants apart."""

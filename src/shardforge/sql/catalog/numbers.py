@@ -422,6 +422,7 @@ class Numbers:
             id=self.of(role.id),
             member_of=tuple(map(self.of, role.member_of)),
             admin_of=tuple(map(self.of, role.admin_of)),
+            memberships=tuple(replace(one, role=self.of(one.role)) for one in role.memberships),
         )
 
 

@@ -1,7 +1,8 @@
 """Privilege checks, from an object's access list, its owner, and the roles that may read or write everything.
 
 Rights are PostgreSQL's letters: r SELECT, w UPDATE, a INSERT, d DELETE, D TRUNCATE, x REFERENCES, t TRIGGER, X EXECUTE,
-U USAGE, C CREATE, T TEMPORARY, c CONNECT. Source: PostgreSQL 15, src/backend/utils/adt/acl.c, catalog/aclchk.c.
+U USAGE, C CREATE, T TEMPORARY, c CONNECT, m MAINTAIN.
+Source: PostgreSQL 15, src/backend/utils/adt/acl.c, catalog/aclchk.c.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.grants import AccessList, Grant
+from shardforge.sql.catalog.grants import AccessList, Grant, as_shown, spelled_out
 from shardforge.sql.catalog.named_objects import (
     Collation,
     ExtendedStatistics,
@@ -35,8 +36,8 @@ from shardforge.sql.catalog.named_objects import (
     SearchDictionary,
 )
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
-from shardforge.sql.catalog.roles import READ_ALL_DATA, WRITE_ALL_DATA, memberships
-from shardforge.sql.functions.system.privileges import DEFAULTS
+from shardforge.sql.catalog.roles import MAINTAIN_ALL, READ_ALL_DATA, WRITE_ALL_DATA, memberships
+from shardforge.sql.functions.system.privileges import DEFAULTS, MAINTAIN, MAINTAIN_SINCE
 from shardforge.sql.types.values import Array
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ Securable: TypeAlias = Table | View | Sequence | Routine | Schema | Database | E
 Owned: TypeAlias = Securable | NamedObject
 """An object that has an owner, other than an extension."""
 
-ORDER: Final = "arwdDxtXUCTcsA"
+ORDER: Final = "arwdDxtXUCTcsAm"
 """The order of the letters in an access list."""
 _KINDS_OF_DEFAULTS: Final = {"r": "r", "S": "s", "f": "f", "n": "n", "d": "d", "T": "T"}
 OWNER_RIGHTS: Final = {kind: DEFAULTS[other][1] for kind, other in _KINDS_OF_DEFAULTS.items()}
@@ -89,6 +90,11 @@ def word_of(found: Owned) -> str:
     return "procedure" if isinstance(found, Routine) and found.kind == "p" else _KINDS[type(found)][1]
 
 
+def all_rights(kind: str) -> str:
+    """Every right that can be granted on a kind of object."""
+    return OWNER_RIGHTS[kind] + MAINTAIN * (kind == "r")
+
+
 def sorted_rights(letters: Iterable[str]) -> str:
     """Letters in PostgreSQL's order, each once."""
     return "".join(sorted(set(letters), key=ORDER.index))
@@ -125,6 +131,14 @@ def rights_of(found: Securable, roles: Set[int]) -> set[str]:
     return rights
 
 
+def may_maintain(catalog: CatalogSnapshot, found: Securable, roles: Set[int]) -> bool:
+    """Whether these roles have MAINTAIN on a relation. Before PostgreSQL 17 its owner cannot lose that."""
+    version = catalog.database.postgresql_version
+    if MAINTAIN_ALL in roles or (version < MAINTAIN_SINCE and found.owner in roles):
+        return True
+    return MAINTAIN in _united(spelled_out(grants_of(found), version), roles)
+
+
 def column_rights(found: Table | View, attnum: int, roles: Set[int]) -> set[str]:
     """The rights granted to these roles on one column."""
     return _united(found.column_acls.get(attnum, ()), roles)
@@ -133,7 +147,7 @@ def column_rights(found: Table | View, attnum: int, roles: Set[int]) -> set[str]
 def options_of(found: Securable, roles: Set[int], grants: Iterable[Grant] | None = None) -> set[str]:
     """The rights on an object that these roles may grant to others."""
     if found.owner in roles:
-        return set(OWNER_RIGHTS[kind_of(found)])
+        return set(all_rights(kind_of(found)))
     listed = grants_of(found) if grants is None else grants
     return {letter for grant in listed if grant.grantee in roles for letter in grant.options}
 
@@ -152,7 +166,9 @@ def item_text(catalog: CatalogSnapshot, grant: Grant) -> str:
 
 def list_text(catalog: CatalogSnapshot, grants: AccessList) -> Array | None:
     """An access list as the catalog tables show it; None while the defaults hold."""
-    return None if grants is None else Array(tuple(item_text(catalog, grant) for grant in grants))
+    if grants is None:
+        return None
+    return Array(tuple(item_text(catalog, grant) for grant in as_shown(grants, catalog.database.postgresql_version)))
 
 
 # ---- checks ----------------------------------------------------------------------------------------
@@ -238,6 +254,17 @@ class Access:
         """Raises: 42501 unless the role has one of these rights on the whole object."""
         if not rights_of(found, self.roles) & set(right):
             raise denied(found, self._shown(found) if isinstance(found, UserType) else "")
+
+    def maintains(self, found: Securable) -> bool:
+        """Whether the role may VACUUM, ANALYZE, REINDEX, CLUSTER, REFRESH and LOCK a relation."""
+        return may_maintain(self.catalog, found, self.roles)
+
+    def require_maintain(self, found: Securable, index: str = "") -> None:
+        """Raises: 42501 unless the role maintains the relation. The message names `index`, if that is given."""
+        if not self.maintains(found):
+            known = self.catalog.database.postgresql_version >= MAINTAIN_SINCE
+            what = f"index {index}" if index else f"{word_of(found)} {found.name}"
+            raise QueryError(f"permission denied for {what}" if known else f"must be owner of {what}", "42501")
 
     def owns(self, found: Owned) -> bool:
         """Whether the role is the object's owner, or has its rights."""

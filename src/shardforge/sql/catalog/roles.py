@@ -1,17 +1,18 @@
 """Roles that every cluster has, and who is a member of what.
 
-A member has the rights of its roles unless it is NOINHERIT; SET ROLE is open to it in either case.
+A membership gives the rights of the role (INHERIT), the use of SET ROLE (SET), and a say about its members (ADMIN).
 Source: PostgreSQL 15, src/include/catalog/pg_authid.dat; src/backend/utils/adt/acl.c (roles_is_member_of).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from shardforge.sql.catalog.descriptors import Database, Role
+from shardforge.sql.catalog.grants import Membership
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -21,7 +22,18 @@ WRITE_ALL_DATA: Final = 6182
 DATABASE_OWNER: Final = 6171
 READ_ALL_STATS: Final = 3375
 CHECKPOINT: Final = 4544
+MAINTAIN_ALL: Final = 6337
 _MONITOR: Final = (3374, READ_ALL_STATS, 3377)
+
+_NEWER: Final = {
+    4550: ("pg_use_reserved_connections", 16),
+    6304: ("pg_create_subscription", 16),
+    MAINTAIN_ALL: ("pg_maintain", 17),
+    6392: ("pg_signal_autovacuum_worker", 18),
+}
+"""Predefined roles, with the version of PostgreSQL that brought them."""
+OPTIONS_SINCE: Final = 16
+"""The version of PostgreSQL from which on each membership has INHERIT and SET of its own."""
 
 PREDEFINED: Final[Mapping[int, Role]] = {
     oid: Role(oid, name, login=False, member_of=member_of, checked=True)
@@ -38,12 +50,39 @@ PREDEFINED: Final[Mapping[int, Role]] = {
         (4571, "pg_execute_server_program", ()),
         (4200, "pg_signal_backend", ()),
         (CHECKPOINT, "pg_checkpoint", ()),
+        *((oid, name, ()) for oid, (name, _) in _NEWER.items()),
     )
 }
 
 
+def is_listed(catalog: CatalogSnapshot, oid: int) -> bool:
+    """Whether the catalog tables show a role. A dump must name none that its version lacks."""
+    return oid not in _NEWER or _NEWER[oid][1] <= catalog.database.postgresql_version
+
+
+def grants_to(member: Role, group: int) -> list[Membership]:
+    """The grants of a role to a direct member. Other roles have none."""
+    if group not in member.member_of:
+        return []
+    return [one for one in member.memberships if one.role == group] or [Membership(group, group in member.admin_of)]
+
+
+def inherits(member: Role, group: int) -> bool:
+    """Whether a direct member has the rights of a role."""
+    return any(member.inherit if one.inherit is None else one.inherit for one in grants_to(member, group))
+
+
+def may_set(member: Role, group: int) -> bool:
+    """Whether a direct member may SET ROLE to a role."""
+    return any(one.may_set for one in grants_to(member, group))
+
+
 def memberships(catalog: CatalogSnapshot, role: Role, *, inherited: bool) -> frozenset[int]:
     """The role and those it is a member of, however indirectly. `inherited`: only those whose rights it has."""
+    return _reached(catalog, role, inherits if inherited else None)
+
+
+def _reached(catalog: CatalogSnapshot, role: Role, passes: Callable[[Role, int], bool] | None) -> frozenset[int]:
     found: set[int] = set()
     waiting = [role.id]
     while waiting:
@@ -54,14 +93,22 @@ def memberships(catalog: CatalogSnapshot, role: Role, *, inherited: bool) -> fro
         found.add(oid)
         if oid == catalog.database.owner:
             waiting.append(DATABASE_OWNER)
-        if known.inherit or not inherited:
+        if passes is None or (known.inherit and not known.memberships):
             waiting += known.member_of
+        else:
+            waiting += [group for group in known.member_of if passes(known, group)]
     return frozenset(found)
 
 
 def may_become(catalog: CatalogSnapshot, role: Role, other: Role) -> bool:
     """Whether a role may SET ROLE to another."""
-    return role.superuser or other.id in memberships(catalog, role, inherited=False)
+    return role.superuser or other.id in _reached(catalog, role, may_set)
+
+
+def administers(catalog: CatalogSnapshot, role: Role, group: Role) -> bool:
+    """Whether a role, or one that it is a member of, has the ADMIN option of a group."""
+    members = map(catalog.role_by_id, memberships(catalog, role, inherited=False))
+    return role.superuser or any(member is not None and group.id in member.admin_of for member in members)
 
 
 def as_it_was(role: Role) -> Role:

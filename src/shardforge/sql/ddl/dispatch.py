@@ -26,9 +26,10 @@ from shardforge.sql.ddl.lock_table import lock_table
 from shardforge.sql.ddl.maintenance import checkpoint, cluster, vacuum
 from shardforge.sql.ddl.privileges import statement_rights
 from shardforge.sql.ddl.privileges.grants import grant
+from shardforge.sql.ddl.privileges.memberships import grant_role
 from shardforge.sql.ddl.privileges.owned import alter_default_privileges, drop_owned, reassign_owned
 from shardforge.sql.ddl.privileges.policies import alter_policy, create_policy
-from shardforge.sql.ddl.privileges.roles import alter_role, create_role, drop_role, grant_role
+from shardforge.sql.ddl.privileges.roles import alter_role, create_role, drop_role
 from shardforge.sql.ddl.replication.publications import alter_publication, create_publication
 from shardforge.sql.ddl.routines.functions import alter_routine, create_routine
 from shardforge.sql.ddl.routines.operators import define

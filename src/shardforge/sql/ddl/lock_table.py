@@ -46,7 +46,7 @@ class _Locking:
     async def lock(self, found: Table | View, access: Access | None, *, below: bool) -> None:
         """Lock a relation with the rights of `access`, and with `below` its descendants, which take no rights."""
         ddl = self._ddl
-        if access is not None:
+        if access is not None and not access.maintains(found):
             access.require(found, _rights(self._mode))
         await ddl.acquire(ddl.change(found), self._mode, found.name, nowait=self._nowait)
         now = ddl.catalog.relation_by_id(found.id)

@@ -152,7 +152,8 @@ async def cluster(ddl: Ddl, node: Node) -> str:
             await refuse_in_use(ddl, table, "CLUSTER")
             check_clusterable(ddl, table, node["indexname"])
             if table.partitioning is None:
-                await cluster_on(ddl, table, {"name": node["indexname"]})
+                with ddl.permitted():  # MAINTAIN is enough
+                    await cluster_on(ddl, table, {"name": node["indexname"]})
             ddl.notice(f'rows of "{table.name}" stay in the order of their primary key')
         elif not any(index.clustered for index in table.indexes):
             raise QueryError(f'there is no previously clustered index for table "{table.name}"', "42704")

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
 from shardforge.sql.catalog.grants import Grant
-from shardforge.sql.catalog.privileges import COLUMN_RIGHTS, grants_of, list_text
+from shardforge.sql.catalog.privileges import COLUMN_RIGHTS, OWNER_RIGHTS, grants_of, list_text
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.functions.system.privileges import PRIVILEGES
 from shardforge.sql.virtual.base import Record, rows_of
@@ -43,9 +43,9 @@ def _relations(ctx: VirtualContext) -> Iterator[tuple[Table | View, Record]]:
 @rows_of("role_table_grants", INFORMATION)
 @rows_of("table_privileges", INFORMATION)
 def table_privileges(ctx: VirtualContext) -> Iterator[Record]:
-    """Rights on tables and views."""
+    """Rights on tables and views. PostgreSQL leaves MAINTAIN out here."""
     for relation, place in _relations(ctx):
-        for record in _granted(ctx, grants_of(relation), relation.owner):
+        for record in _granted(ctx, grants_of(relation), relation.owner, OWNER_RIGHTS["r"]):
             yield {**place, **record, "with_hierarchy": yes_no(record["privilege_type"] == "SELECT")}
 
 

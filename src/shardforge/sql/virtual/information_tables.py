@@ -17,6 +17,7 @@ from shardforge.sql.stored.printer import Style, view_text
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.base import Record, kept_rows_of, reader_of, rows_of
 from shardforge.sql.virtual.listings import owner_name, schema_name
+from shardforge.sql.virtual.roles import listed_roles
 
 INFORMATION: Final = "information_schema"
 _PRECISION: Final = {21: (16, 2, 0), 23: (32, 2, 0), 20: (64, 2, 0)}
@@ -179,7 +180,7 @@ def enabled_roles(ctx: VirtualContext) -> Iterator[Record]:
 
 def _roles_of_user(ctx: VirtualContext) -> list[Role]:
     access = access_of(ctx.snapshot, ctx.snapshot.role_named(ctx.settings.user))
-    return [role for role in ctx.snapshot.roles() if access is None or role.id in access.roles]
+    return [role for role in listed_roles(ctx) if access is None or role.id in access.roles]
 
 
 @rows_of("applicable_roles", INFORMATION)

@@ -11,10 +11,16 @@ from collections.abc import Iterator
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import valid_until
 from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.roles import OPTIONS_SINCE, inherits, is_listed, may_set
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, rows_of
 
 HIDDEN = "********"
+
+
+def listed_roles(ctx: VirtualContext) -> list[Role]:
+    """The roles that the database's version of PostgreSQL could have."""
+    return [role for role in ctx.snapshot.roles() if is_listed(ctx.snapshot, role.id)]
 
 
 def _configuration(role: Role) -> Array | None:
@@ -25,7 +31,7 @@ def _configuration(role: Role) -> Array | None:
 @rows_of("pg_roles")
 def pg_roles(ctx: VirtualContext) -> Iterator[Record]:
     """Every role."""
-    for role in ctx.snapshot.roles():
+    for role in listed_roles(ctx):
         yield {
             "rolname": role.name,
             "rolsuper": role.superuser,
@@ -54,7 +60,7 @@ def pg_authid(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_user")
 def pg_user(ctx: VirtualContext) -> Iterator[Record]:
     """Roles that can log in."""
-    for role in ctx.snapshot.roles():
+    for role in listed_roles(ctx):
         if role.login:
             yield {
                 "usename": role.name,
@@ -80,15 +86,25 @@ def pg_shadow(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_group")
 def pg_group(ctx: VirtualContext) -> Iterator[Record]:
     """Roles that cannot log in, with their members."""
-    for group in ctx.snapshot.roles():
+    for group in listed_roles(ctx):
         if not group.login:
-            members = tuple(r.id for r in ctx.snapshot.roles() if group.id in r.member_of)
+            members = tuple(r.id for r in listed_roles(ctx) if group.id in r.member_of)
             yield {"groname": group.name, "grosysid": group.id, "grolist": Array(members)}
 
 
 @rows_of("pg_auth_members")
 def pg_auth_members(ctx: VirtualContext) -> Iterator[Record]:
-    """Memberships."""
-    for role in ctx.snapshot.roles():
-        for group in role.member_of:
-            yield {"roleid": group, "member": role.id, "grantor": 10, "admin_option": group in role.admin_of}
+    """One row for all grants of a role to a member. The oids count from 1, as nothing refers to these rows.
+
+    Version 15 does not list a membership that gives nothing, because its dump would turn that into a full one.
+    """
+    has_options = ctx.snapshot.database.postgresql_version >= OPTIONS_SINCE
+    pairs = ((role, group) for role in listed_roles(ctx) for group in role.member_of)
+    for number, (role, group) in enumerate(pairs, start=1):
+        options = {
+            "admin_option": group in role.admin_of,
+            "inherit_option": inherits(role, group),
+            "set_option": may_set(role, group),
+        }
+        if is_listed(ctx.snapshot, group) and (has_options or any(options.values())):
+            yield {"oid": number, "roleid": group, "member": role.id, "grantor": 10, **options}

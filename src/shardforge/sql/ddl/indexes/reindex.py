@@ -18,6 +18,7 @@ from shardforge.ids import TableId
 from shardforge.sql.bind.partitions import partitions_of, with_partitions
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.roles import MAINTAIN_ALL
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import build_index, entries_of
@@ -107,17 +108,17 @@ def _owned_tables(ddl: Ddl, node: Node) -> Iterator[Table]:
     database, access = ddl.catalog.database, ddl.ctx.access
     if node["kind"] == "REINDEX_OBJECT_SCHEMA":
         schema = ddl.catalog.schema_for_lookup(node["name"], ddl.search_path)
-        if access is not None:
+        if access is not None and MAINTAIN_ALL not in access.roles:
             access.require_owner(schema)
     else:
         schema = None
         if node.get("name", database.name) != database.name:
             raise QueryError("can only reindex the currently open database", "0A000")
-        if access is not None:
+        if access is not None and MAINTAIN_ALL not in access.roles:
             access.require_owner(database)
     for table in [relation for relation in ddl.catalog.relations() if isinstance(relation, Table)]:
         inside = schema is None or table.schema_id == schema.id
-        if inside and (access is None or access.owns(table) or access.owns(database)):
+        if inside and (access is None or access.maintains(table) or access.owns(database)):
             yield table
 
 

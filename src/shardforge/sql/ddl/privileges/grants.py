@@ -14,11 +14,12 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.query.from_items import TABLE_OID
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, UserType, View
-from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.grants import Grant, as_stored, spelled_out
 from shardforge.sql.catalog.privileges import (
     COLUMN_RIGHTS,
     OWNER_RIGHTS,
     Securable,
+    all_rights,
     denied,
     grants_of,
     kind_of,
@@ -32,7 +33,7 @@ from shardforge.sql.ddl.privileges.acl import Change, changed
 from shardforge.sql.ddl.routines.functions import altered_routine
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.ddl.usertypes.common import own_type_named, type_oid
-from shardforge.sql.functions.system.privileges import PRIVILEGES
+from shardforge.sql.functions.system.privileges import MAINTAIN_SINCE, PRIVILEGES
 
 _LETTERS: Final = {word.lower(): letter for letter, word in PRIVILEGES.items()} | {"temp": "T"}
 KINDS: Final = {
@@ -88,6 +89,13 @@ def change_of(ddl: Ddl, node: Node) -> Change:
     return Change(roles, adds, option, node.get("behavior") == "DROP_CASCADE")
 
 
+def all_privileges(ddl: Ddl, kind: str, change: Change, owner: int) -> str:
+    """The letters of ALL PRIVILEGES. The owner's REVOKE takes MAINTAIN also where the catalog does not show it."""
+    as_owner = ddl.ctx.access is None or owner in ddl.ctx.access.roles
+    known = ddl.catalog.database.postgresql_version >= MAINTAIN_SINCE
+    return all_rights(kind) if known or (as_owner and not change.adds) else OWNER_RIGHTS[kind]
+
+
 def rights_named(node: Node, kind: str) -> tuple[str, Mapping[str, str]]:
     """(letters for the whole object, letters by column). "" and {}: ALL PRIVILEGES. Raises: 0LP01."""
     whole, columns = "", dict[str, str]()
@@ -102,7 +110,7 @@ def rights_named(node: Node, kind: str) -> tuple[str, Mapping[str, str]]:
             raise QueryError("column privileges are only valid for relations", "0LP01")
         if names and not set(letter) <= set(COLUMN_RIGHTS):
             raise QueryError(f"invalid privilege type {str(word).upper()} for column", "0LP01")
-        if not names and letter not in OWNER_RIGHTS[kind] and not (kind == "r" and letter == "U"):
+        if not names and letter not in all_rights(kind) and not (kind == "r" and letter == "U"):
             raise QueryError(f"invalid privilege type {str(word).upper()} for {_WORDS[kind]}", "0LP01")
         for name in names:
             columns[name] = columns.get(name, "") + letter
@@ -184,7 +192,7 @@ async def _locked(ddl: Ddl, found: Securable) -> Securable:
 
 
 async def _change_one(ddl: Ddl, found: Securable, change: Change, whole: str, columns: Mapping[str, str]) -> None:
-    letters = whole or ("" if columns else OWNER_RIGHTS[kind_of(found)])
+    letters = whole or ("" if columns else all_privileges(ddl, kind_of(found), change, found.owner))
     if isinstance(found, Sequence) and set(letters) - set(OWNER_RIGHTS["S"]):
         ddl.ctx.notice(
             "WARNING", "01000", f'sequence "{found.name}" only supports USAGE, SELECT, and UPDATE privileges'
@@ -192,10 +200,12 @@ async def _change_one(ddl: Ddl, found: Securable, change: Change, whole: str, co
         letters = "".join(letter for letter in letters if letter in OWNER_RIGHTS["S"])
     made, grantor = found, found.owner
     if letters:
-        grantor, allowed = _grantor(ddl, found, grants_of(found), letters, change)
-        acl = changed(grants_of(found), change, allowed, grantor, found.owner)
-        if acl != grants_of(found):
-            made = replace(made, acl=acl)
+        version = ddl.catalog.database.postgresql_version
+        before = spelled_out(grants_of(found), version)
+        grantor, allowed = _grantor(ddl, found, before, letters, change)
+        acl = changed(before, change, allowed, grantor, found.owner)
+        if acl != before:
+            made = replace(made, acl=as_stored(acl, version))
     if isinstance(made, (Table, View)):
         made = _change_columns(ddl, made, change, (letters, grantor), columns)
     elif columns:

@@ -18,6 +18,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, DdlContext, Node
 from shardforge.sql.ddl.privileges.acl import changed, with_owner, without_role
 from shardforge.sql.ddl.privileges.grants import change_of
+from shardforge.sql.ddl.privileges.ownership import check_becomes
 from shardforge.sql.execute.large_objects import LargeObjectStore
 
 _LETTERS: Final = {"select": "r", "update": "w"}
@@ -68,9 +69,8 @@ async def own_large_object(ddl: Ddl, node: Node, owner: int) -> None:
     store, found = await _locked(ddl, _oid(node))
     access = ddl.ctx.access
     found.require_owner(access)
-    if access is not None and owner not in access.roles:
-        role = ddl.catalog.role_by_id(owner)
-        raise QueryError(f'must be member of role "{owner if role is None else role.name}"', "42501")
+    if access is not None and owner != found.owner:
+        check_becomes(access, owner)
     acl = None if found.acl is None else with_owner(found.acl, found.owner, owner)
     store.put(ddl.transaction, found._replace(owner=owner, acl=acl))
 

@@ -23,16 +23,16 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.grants import DefaultPrivileges
+from shardforge.sql.catalog.grants import DefaultPrivileges, as_stored, spelled_out
 from shardforge.sql.catalog.named_objects import NamedObject
-from shardforge.sql.catalog.privileges import OWNER_RIGHTS, Securable, defaults, word_of
+from shardforge.sql.catalog.privileges import Securable, defaults, word_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.statements import carry_out
 from shardforge.sql.ddl.names import sql_words
 from shardforge.sql.ddl.privileges.acl import changed, without_role
-from shardforge.sql.ddl.privileges.grants import KINDS, change_of, rights_named
+from shardforge.sql.ddl.privileges.grants import KINDS, all_privileges, change_of, rights_named
 from shardforge.sql.ddl.privileges.large_objects import drop_large_objects, large_objects_of, reassign_large_objects
 from shardforge.sql.ddl.routines.operators import leave_operators
 from shardforge.sql.parse.options import options_by_name
@@ -152,7 +152,11 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
     await drop_large_objects(ddl, roles)
     with ddl.permitted():
         for left in list(objects_of(ddl.catalog)):
-            made = left if isinstance(left, Extension | NamedObject) else _stripped(left, roles)
+            made = (
+                left
+                if isinstance(left, Extension | NamedObject)
+                else _stripped(left, roles, ddl.catalog.database.postgresql_version)
+            )
             if made is not left:
                 await ddl.put(made)
         database = ddl.catalog.database
@@ -162,12 +166,13 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
     return "DROP OWNED"
 
 
-def _stripped(found: Securable, roles: set[int]) -> Securable:
+def _stripped(found: Securable, roles: set[int], version: int) -> Securable:
     """An object without the rights of these roles, and without the policies for them."""
     for role in roles:
         if found.acl is not None:
-            acl = without_role(found.acl, role, found.owner)
-            found = found if acl == found.acl else replace(found, acl=acl)
+            before = spelled_out(found.acl, version)
+            acl = without_role(before, role, found.owner)
+            found = found if acl == before else replace(found, acl=as_stored(acl, version))
         if isinstance(found, (Table, View)) and found.column_acls:
             left = {n: without_role(acl, role, found.owner) for n, acl in found.column_acls.items()}
             columns = {n: acl for n, acl in left.items() if acl}
@@ -213,6 +218,7 @@ async def alter_default_privileges(ddl: Ddl, node: Node) -> str:
         raise QueryError("default privileges cannot be set for columns", "0LP01")
     change = change_of(ddl, action)
     database = ddl.catalog.database
+    version = database.postgresql_version
     for role in roles:
         if ddl.ctx.access is not None and role.id not in ddl.ctx.access.roles:
             raise QueryError(f'must be member of role "{role.name}"', "42501")
@@ -220,9 +226,9 @@ async def alter_default_privileges(ddl: Ddl, node: Node) -> str:
             entries = {(e.role, e.schema, e.kind): e for e in database.default_acls}
             usual = () if schema else defaults(kind, role.id)
             known = entries.get((role.id, schema, kind))
-            acl = changed(
-                usual if known is None else known.acl, change, letters or OWNER_RIGHTS[kind], role.id, role.id
-            )
+            before = spelled_out(usual if known is None else known.acl, version)
+            rights = letters or all_privileges(ddl, kind, change, role.id)
+            acl = as_stored(changed(before, change, rights, role.id, role.id), version)
             entries[role.id, schema, kind] = DefaultPrivileges(role.id, schema, kind, acl)
             if set(acl) == set(usual):
                 del entries[role.id, schema, kind]

@@ -23,7 +23,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.grants import as_stored, spelled_out
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.privileges import (
     Access,
@@ -33,6 +33,7 @@ from shardforge.sql.catalog.privileges import (
     kind_of,
     rights_of,
 )
+from shardforge.sql.catalog.roles import OPTIONS_SINCE, may_become
 from shardforge.sql.ddl.privileges.acl import Change, changed, with_owner
 
 if TYPE_CHECKING:
@@ -78,8 +79,8 @@ def _check_created(access: Access, new: Descriptor) -> None:
             )
     elif not isinstance(new, Role):
         check_place(access, catalog, new.schema_id)
-    if not isinstance(new, Role):
-        _check_becomes(access, new.owner)
+    if isinstance(new, Database | Schema) or (not isinstance(new, Role) and new.owner not in access.roles):
+        check_becomes(access, new.owner)
 
 
 def check_place(access: Access, catalog: CatalogSnapshot, schema_id: int) -> None:
@@ -89,16 +90,17 @@ def check_place(access: Access, catalog: CatalogSnapshot, schema_id: int) -> Non
         access.require(schema, "C")
 
 
-def _check_becomes(access: Access, owner: int) -> None:
-    """Only a member of a role can make it an owner."""
-    if owner not in access.roles:
-        role = access.catalog.role_by_id(owner)
-        raise QueryError(f'must be member of role "{owner if role is None else role.name}"', "42501")
+def check_becomes(access: Access, owner: int) -> None:
+    """Raises: 42501 unless the role may SET ROLE to the one that it makes an owner."""
+    role = access.catalog.role_by_id(owner)
+    if role is None or not may_become(access.catalog, access.role, role):
+        need = "able to SET ROLE" if access.catalog.database.postgresql_version >= OPTIONS_SINCE else "member of role"
+        raise QueryError(f'must be {need} "{owner if role is None else role.name}"', "42501")
 
 
 def check_new_owner(access: Access, owner: int, schema_id: int) -> None:
     """Raises: 42501 unless the role may give an object to another, who could have created it in its schema."""
-    _check_becomes(access, owner)
+    check_becomes(access, owner)
     theirs = access_of(access.catalog, access.catalog.role_by_id(owner))
     if theirs is not None:
         check_place(theirs, access.catalog, schema_id)
@@ -153,7 +155,9 @@ def with_rights(catalog: CatalogSnapshot, old: Descriptor | None, new: Descripto
         return _begun(catalog, new) if new.acl is None and catalog.database.default_acls else new
     if old.owner == new.owner:
         return new
-    made = new if new.acl is None else replace(new, acl=with_owner(new.acl, old.owner, new.owner))
+    made, version = new, catalog.database.postgresql_version
+    if new.acl is not None:
+        made = replace(new, acl=as_stored(with_owner(spelled_out(new.acl, version), old.owner, new.owner), version))
     if isinstance(made, (Table, View)) and made.column_acls:
         columns = {n: with_owner(acl, old.owner, new.owner) for n, acl in made.column_acls.items()}
         made = replace(made, column_acls=columns)
@@ -164,17 +168,19 @@ def _begun(catalog: CatalogSnapshot, new: _Kind) -> _Kind:
     kind = kind_of(new)
     schema = new.schema_id if isinstance(new, InSchema) else 0
     usual = defaults(kind, new.owner)
-    acl: tuple[Grant, ...] = usual
+    version = catalog.database.postgresql_version
+    acl = spelled_out(usual, version)
     for entry in sorted(catalog.database.default_acls, key=lambda e: e.schema != 0):
         if entry.role == new.owner and entry.kind == kind and entry.schema in (0, schema):
             if not entry.schema:
-                acl = entry.acl
+                acl = spelled_out(entry.acl, version)
                 continue
-            for grant in entry.acl:
+            for grant in spelled_out(entry.acl, version):
                 change = Change((grant.grantee,), adds=True)
                 acl = changed(acl, change, grant.rights, grant.grantor, new.owner)
                 if grant.options:
                     acl = changed(acl, change._replace(option=True), grant.options, grant.grantor, new.owner)
+    acl = as_stored(acl, version)
     if set(acl) == set(usual):
         return new
     return replace(new, acl=tuple(sorted(acl, key=lambda g: (g.grantee, g.grantor))))

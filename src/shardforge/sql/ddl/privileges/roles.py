@@ -1,4 +1,4 @@
-"""CREATE, ALTER and DROP ROLE (USER, GROUP); GRANT and REVOKE of membership.
+"""CREATE, ALTER and DROP ROLE (USER, GROUP).
 
 Passwords are kept only as SCRAM-SHA-256 verifiers. Source: PostgreSQL 15, src/backend/commands/user.c.
 """
@@ -13,10 +13,18 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import is_empty, secret_of, utc_text
-from shardforge.sql.catalog.roles import DATABASE_OWNER, PREDEFINED, memberships
+from shardforge.sql.catalog.roles import OPTIONS_SINCE, PREDEFINED
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name
+from shardforge.sql.ddl.privileges.memberships import (
+    MembershipChange,
+    change_members,
+    check_giver,
+    check_may_join,
+    with_fixed_inheritance,
+    with_grants,
+)
 from shardforge.sql.ddl.privileges.owned import dependents
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.parse.without_effect import ignored_options
@@ -87,12 +95,12 @@ async def create_role(ddl: Ddl, node: Node) -> str:
     role = replace(role, **fields)
     groups = [ddl.role(spec) for spec in lists.get("addroleto", [])]
     for group in groups:
-        _check_giver(ddl, group)
-        _check_may_join(role, group)
+        check_giver(ddl, group)
+        check_may_join(role, group)
     role = replace(role, member_of=tuple(group.id for group in groups))
     await ddl.put(role)
-    await _change_members(ddl, role, lists.get("adminmembers", []), adds=True, admin=True)
-    await _change_members(ddl, role, lists.get("rolemembers", []), adds=True)
+    await change_members(ddl, role, lists.get("adminmembers", []), MembershipChange(adds=True, options={"admin": True}))
+    await change_members(ddl, role, lists.get("rolemembers", []), MembershipChange(adds=True))
     return "CREATE ROLE"
 
 
@@ -109,22 +117,17 @@ async def alter_role(ddl: Ddl, node: Node) -> str:
             raise QueryError("permission denied", "42501")
     _check_attributes(ddl, fields)
     if "rolemembers" in lists:
-        await _change_members(ddl, role, lists["rolemembers"], adds=int(node.get("action", 1)) > 0)
+        await change_members(ddl, role, lists["rolemembers"], MembershipChange(int(node.get("action", 1)) > 0))
     if fields:
         if role.id == 10 and fields.get("superuser") is False:
             raise QueryError("the bootstrap superuser must stay a superuser", "0A000")
+        if (
+            fields.get("inherit", role.inherit) != role.inherit
+            and ddl.catalog.database.postgresql_version >= OPTIONS_SINCE
+        ):
+            role = with_fixed_inheritance(role)
         await ddl.put(replace(role, **fields))
     return "ALTER ROLE"
-
-
-def _membership(member: Role, group: Role, *, add: bool, admin: bool = False) -> Role:
-    """The member with another membership. `admin`: with the right to let others in, or only that is taken away."""
-    others = tuple(oid for oid in member.member_of if oid != group.id)
-    admins = tuple(oid for oid in member.admin_of if oid != group.id)
-    if add:
-        keeps = admin or group.id in member.admin_of
-        return replace(member, member_of=(*others, group.id), admin_of=(*admins, group.id) if keeps else admins)
-    return replace(member, member_of=member.member_of if admin else others, admin_of=admins)
 
 
 def changeable(ddl: Ddl, role: Role) -> Role:
@@ -176,7 +179,7 @@ async def drop_role(ddl: Ddl, node: Node) -> str:
         role = await ddl.hold(role, TableLockMode.ACCESS_EXCLUSIVE)
         await _check_unused(ddl, role)
         members = [r for r in ddl.catalog.roles() if role.id in r.member_of]
-        await ddl.put(*(_membership(member, role, add=False) for member in members))
+        await ddl.put(*(with_grants(member, role.id, ()) for member in members))
         await ddl.remove(role)
     return "DROP ROLE"
 
@@ -201,65 +204,3 @@ async def rename_role(ddl: Ddl, old: str, new: str) -> None:
     if old == ddl.ctx.session_user:
         raise QueryError("session user cannot be renamed", "0A000")
     await ddl.put(replace(role, name=new))
-
-
-async def grant_role(ddl: Ddl, node: Node) -> str:
-    """GRANT role TO role, and REVOKE."""
-    adds = bool(node.get("is_grant"))
-    admin = _is_about_admin_option(node)
-    for granted in node["granted_roles"]:
-        if "cols" in granted["AccessPriv"]:
-            raise QueryError("column names cannot be included in GRANT/REVOKE ROLE", "0LP01")
-        group = ddl.role({"rolename": granted["AccessPriv"]["priv_name"]})
-        _check_giver(ddl, group)
-        members = [grantee["RoleSpec"] for grantee in node["grantee_roles"]]
-        await _change_members(ddl, group, members, adds=adds, admin=admin)
-    return "GRANT ROLE" if adds else "REVOKE ROLE"
-
-
-async def _change_members(ddl: Ddl, group: Role, members: list[Node], *, adds: bool, admin: bool = False) -> None:
-    """Let roles into a group, or take them out. `admin`: as for `_membership`. Raises: 0LP01."""
-    if adds and members:  # or two transactions could close a circle together
-        group = await ddl.hold(group, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    for spec in members:
-        member = await ddl.hold(ddl.role(spec), TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-        if adds:
-            _check_may_join(member, group)
-            if member.id in memberships(ddl.catalog, group, inherited=False):
-                raise QueryError(f'role "{group.name}" is a member of role "{member.name}"', "0LP01")
-            if group.id in (member.admin_of if admin else member.member_of):
-                ddl.notice(f'role "{member.name}" is already a member of role "{group.name}"')
-                continue
-        elif group.id not in member.member_of:
-            ddl.ctx.notice("WARNING", "01000", f'role "{member.name}" is not a member of role "{group.name}"')
-            continue
-        await ddl.put(_membership(member, group, add=adds, admin=admin))
-
-
-def _check_may_join(member: Role, group: Role) -> None:
-    """Raises: 0LP01 for pg_database_owner, whose only member is the owner of the current database."""
-    if group.id == DATABASE_OWNER:
-        raise QueryError(f'role "{group.name}" cannot have explicit members', "0LP01")
-    if member.id == DATABASE_OWNER:
-        raise QueryError(f'role "{member.name}" cannot be a member of any role', "0LP01")
-
-
-def _is_about_admin_option(node: Node) -> bool:
-    """Whether the statement says WITH ADMIN OPTION, or ADMIN OPTION FOR. Raises: 0A000 for other options."""
-    options = [item["DefElem"] for item in node.get("opt", [])]
-    for option in options:
-        if option["defname"] != "admin":
-            raise unsupported(f"the {option['defname'].upper()} option of a membership")
-    return any(option["arg"]["Boolean"].get("boolval", False) or not node.get("is_grant") for option in options)
-
-
-def _check_giver(ddl: Ddl, group: Role) -> None:
-    """Raises: 42501 unless the user may let others into a role."""
-    access = ddl.ctx.access
-    if access is None:
-        return
-    if group.superuser:
-        raise QueryError("must be superuser to alter superusers", "42501")
-    roles = map(ddl.catalog.role_by_id, memberships(ddl.catalog, access.role, inherited=False))
-    if not access.role.create_role and not any(role is not None and group.id in role.admin_of for role in roles):
-        raise QueryError(f'must have admin option on role "{group.name}"', "42501")

@@ -15,16 +15,15 @@ from shardforge.sql.catalog.roles import CHECKPOINT
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, strings
+from shardforge.sql.functions.system.privileges import MAINTAIN_SINCE
 
 _OWNERS: Final = {
     "AlterPolicyStmt": "table",
     "AlterTableStmt": "relation",
     "AlterSeqStmt": "sequence",
     "AlterObjectSchemaStmt": "relation",
-    "ClusterStmt": "relation",
     "CreatePolicyStmt": "table",
     "IndexStmt": "relation",
-    "ReindexStmt": "relation",
     "RenameStmt": "relation",
     "RuleStmt": "relation",
 }
@@ -41,6 +40,8 @@ def check(ddl: Ddl, access: Access, name: str, node: Node) -> None:
         relation = node.get(_OWNERS[name])
         if relation is not None:
             _owned(access, find(ddl, relation))
+    elif name in ("ClusterStmt", "ReindexStmt") and "relation" in node:
+        _maintained(access, find(ddl, node["relation"]))
     elif name == "CreateTrigStmt":
         _having(ddl, access, node["relation"], "t")
     elif name == "TruncateStmt":
@@ -64,6 +65,13 @@ def _owned(access: Access, found: object) -> None:
         access.require_owner(found)
 
 
+def _maintained(access: Access, found: object) -> None:
+    if isinstance(found, IndexRelation):
+        access.require_maintain(found.table, found.name)
+    elif isinstance(found, (Table, View, Sequence)):
+        access.require_maintain(found)
+
+
 def _having(ddl: Ddl, access: Access, node: Node, rights: str) -> None:
     found = find(ddl, node)
     if isinstance(found, (Table, View, Sequence)):
@@ -74,8 +82,10 @@ def maintainable(ddl: Ddl, tables: list[Table], word: str) -> Iterator[Table]:
     """The tables that the user may VACUUM or ANALYZE; a warning for each of the others."""
     access = ddl.ctx.access
     for table in tables:
-        if access is None or access.owns(table) or access.owns(access.catalog.database):
+        if access is None or access.maintains(table) or access.owns(access.catalog.database):
             yield table
+        elif access.catalog.database.postgresql_version >= MAINTAIN_SINCE:
+            ddl.ctx.notice("WARNING", "01000", f'permission denied to {word.lower()} "{table.name}", skipping it')
         else:
             message = f'skipping "{table.name}" --- only table or database owner can {word.lower()} it'
             ddl.ctx.notice("WARNING", "01000", message)

@@ -80,15 +80,16 @@ async def begin_refresh(ddl: Ddl, node: Node) -> Table:
     if not isinstance(found, Table) or found.query is None:
         raise QueryError(f'"{found.name}" is not a materialized view', "0A000")
     if ddl.ctx.access is not None:
-        ddl.ctx.access.require_owner(found)
+        ddl.ctx.access.require_maintain(found)
     if concurrently and not found.populated:
         raise QueryError("CONCURRENTLY cannot be used when the materialized view is not populated", "0A000")
     if concurrently and without_data:
         raise QueryError("CONCURRENTLY and WITH NO DATA options cannot be used together", "42601")
     if not concurrently:
         await refuse_in_use(ddl, found, "REFRESH MATERIALIZED VIEW")
-        table = await empty(ddl, await ddl.lock_exclusively(found))
-        return await mark_populated(ddl, table, populated=False)
+        with ddl.permitted():  # MAINTAIN is enough
+            table = await empty(ddl, await ddl.lock_exclusively(found))
+            return await mark_populated(ddl, table, populated=False)
     table = await ddl.lock(found, TableLockMode.EXCLUSIVE)
     if not any(map(_identifies_rows, table.indexes[1:])):
         shown = f"{schema_of(ddl, table).name}.{table.name}"

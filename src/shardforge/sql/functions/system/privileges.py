@@ -31,6 +31,9 @@ DEFAULTS: Final = {
     "T": ("U", "U"),
 }
 """The default rights of PUBLIC and of the owner, by kind of object."""
+MAINTAIN: Final = "m"
+MAINTAIN_SINCE: Final = 17
+"""The version of PostgreSQL from which on MAINTAIN is among all rights on a table."""
 
 PRIVILEGES: Final = {
     "r": "SELECT",
@@ -47,6 +50,7 @@ PRIVILEGES: Final = {
     "c": "CONNECT",
     "s": "SET",
     "A": "ALTER SYSTEM",
+    MAINTAIN: "MAINTAIN",
 }
 """The letters in an item."""
 _ITEM: Final = re.compile(r'("(?:[^"]|"")*"|\w*)=((?:[a-zA-Z]\*?)*)/("(?:[^"]|"")*"|\w+)')
@@ -58,6 +62,8 @@ def acldefault(context: EvalContext, kind: str, owner: int) -> Array:
     if kind not in DEFAULTS:
         raise QueryError(f"unrecognized object type abbreviation: {kind}", "XX000")
     everybody, owners = DEFAULTS[kind]
+    if kind == "r" and context.catalog.snapshot.database.postgresql_version >= MAINTAIN_SINCE:
+        owners += MAINTAIN
     name = context.catalog.regrole_out(owner)
     items = [f"{who}={may}/{name}" for who, may in (("", everybody), (name, owners)) if may]
     return Array(items)

@@ -18,12 +18,14 @@ from shardforge.sql.bind.rights import FOR_SUPERUSERS
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
-from shardforge.sql.catalog.privileges import Securable, column_rights, options_of, rights_of
+from shardforge.sql.catalog.grants import spelled_out
+from shardforge.sql.catalog.privileges import Securable, column_rights, grants_of, may_maintain, options_of, rights_of
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.catalog.roles import memberships
+from shardforge.sql.catalog.roles import administers, may_become, memberships
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
+from shardforge.sql.functions.system.privileges import MAINTAIN
 from shardforge.sql.types import oids
 
 Wanted = set[tuple[str, bool]]
@@ -37,6 +39,7 @@ _RELATION: Final = {
     "TRUNCATE": "D",
     "REFERENCES": "x",
     "TRIGGER": "t",
+    "MAINTAIN": MAINTAIN,
 }
 _COLUMN: Final = {name: _RELATION[name] for name in ("SELECT", "INSERT", "UPDATE", "REFERENCES")}
 _RIGHTS: Final = {
@@ -104,11 +107,16 @@ def has_privilege(
     attnums = _columns(found, kind, column)
     if attnums is None:
         return None
-    return superuser or _has(found, roles, wanted, attnums)
+    return superuser or _has(known.snapshot, found, roles, wanted, attnums)
 
 
-def _has(found: Securable, roles: frozenset[int], wanted: Wanted, attnums: Iterable[int]) -> bool:
-    rights, options = rights_of(found, roles), options_of(found, roles)
+def _has(
+    catalog: CatalogSnapshot, found: Securable, roles: frozenset[int], wanted: Wanted, attnums: Iterable[int]
+) -> bool:
+    if (MAINTAIN, False) in wanted and may_maintain(catalog, found, roles):
+        return True
+    rights = rights_of(found, roles)
+    options = options_of(found, roles, spelled_out(grants_of(found), catalog.database.postgresql_version))
     if any(letter in (options if option else rights) for letter, option in wanted):
         return True
     if not isinstance(found, (Table, View)):
@@ -188,12 +196,14 @@ def has_role(catalog: CatalogSnapshot, role: str | int, other: str | int, text: 
     for part in _listed(text):
         word = part.upper()
         name, _, option = word.partition(" WITH ")
-        if name not in ("MEMBER", "USAGE") or option not in ("", "GRANT OPTION", "ADMIN OPTION"):
+        if name not in ("MEMBER", "USAGE", "SET") or option not in ("", "GRANT OPTION", "ADMIN OPTION"):
             raise QueryError(f'unrecognized privilege type: "{part}"', "22023")
         if who is None:
             continue
         if option:
-            found |= who.superuser or wanted.id in who.admin_of
+            found |= administers(catalog, who, wanted)
+        elif name == "SET":
+            found |= may_become(catalog, who, wanted)
         else:
             found |= who.superuser or wanted.id in memberships(catalog, who, inherited=name == "USAGE")
     return found

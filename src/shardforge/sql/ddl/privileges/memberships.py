@@ -1,0 +1,133 @@
+"""GRANT and REVOKE of roles, with the options ADMIN, INHERIT and SET.
+
+Dumps of PostgreSQL 16 may grant one role twice to a member, by two grantors and with other options. GRANTED BY keeps
+such grants apart. A statement without it means all of them, so a REVOKE leaves no right behind.
+Source: PostgreSQL 18, src/backend/commands/user.c (GrantRole, AddRoleMems, DelRoleMems).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Role
+from shardforge.sql.catalog.grants import Membership
+from shardforge.sql.catalog.roles import DATABASE_OWNER, administers, grants_to, memberships
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import position_of
+
+_FIELDS: Final = {"admin": "admin", "inherit": "inherit", "set": "may_set"}
+
+
+class MembershipChange(NamedTuple):
+    """The change that a GRANT or REVOKE of a role asks for."""
+
+    adds: bool
+    options: Mapping[str, bool] = {}
+    """New values for fields of `Membership`. A REVOKE without any ends the membership."""
+    grantor: str = ""
+
+    def means(self, grant: Membership) -> bool:
+        """Whether the statement is about this grant."""
+        return not self.grantor or grant.grantor in ("", self.grantor)
+
+
+async def grant_role(ddl: Ddl, node: Node) -> str:
+    """GRANT role TO role, and REVOKE."""
+    change = MembershipChange(bool(node.get("is_grant")), _options(node), _grantor(ddl, node.get("grantor")))
+    for granted in node["granted_roles"]:
+        if "cols" in granted["AccessPriv"]:
+            raise QueryError("column names cannot be included in GRANT/REVOKE ROLE", "0LP01")
+        group = ddl.role({"rolename": granted["AccessPriv"]["priv_name"]})
+        check_giver(ddl, group)
+        await change_members(ddl, group, [grantee["RoleSpec"] for grantee in node["grantee_roles"]], change)
+    return "GRANT ROLE" if change.adds else "REVOKE ROLE"
+
+
+def _options(node: Node) -> dict[str, bool]:
+    found = {}
+    for option in (item["DefElem"] for item in node.get("opt", [])):
+        name = option["defname"]
+        if name not in _FIELDS:
+            raise QueryError(f'unrecognized role option "{name}"', "42601", position=position_of(option))
+        found[_FIELDS[name]] = bool(option["arg"]["Boolean"].get("boolval"))
+    return found
+
+
+def _grantor(ddl: Ddl, spec: Node | None) -> str:
+    """The role need not exist, because dumps name the first superuser of their own cluster."""
+    return "" if spec is None else str(spec.get("rolename") or ddl.role(spec).name)
+
+
+async def change_members(ddl: Ddl, group: Role, members: list[Node], change: MembershipChange) -> None:
+    """Let roles into a group, change their options, or take them out. Raises: 0LP01."""
+    if change.adds and members:  # or two transactions could close a circle together
+        group = await ddl.hold(group, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    for spec in members:
+        member = await ddl.hold(ddl.role(spec), TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+        before = grants_to(member, group.id)
+        after = _changed(before, Membership(group.id, grantor=change.grantor or ddl.ctx.user), change)
+        if change.adds:
+            check_may_join(member, group)
+            if member.id in memberships(ddl.catalog, group, inherited=False):
+                raise QueryError(f'role "{group.name}" is a member of role "{member.name}"', "0LP01")
+        if after != before:
+            await ddl.put(with_grants(member, group.id, after))
+        elif change.adds:
+            ddl.notice(f'role "{member.name}" is already a member of role "{group.name}"')
+        elif not any(map(change.means, before)):
+            by = f' by a grant of role "{change.grantor}"' if before else ""
+            ddl.ctx.notice("WARNING", "01000", f'role "{member.name}" is not a member of role "{group.name}"{by}')
+
+
+def _changed(grants: list[Membership], new: Membership, change: MembershipChange) -> list[Membership]:
+    """The grants after a statement. A GRANT that means none of them adds `new`."""
+    if not change.adds and not change.options:
+        return [grant for grant in grants if not change.means(grant)]
+    if change.adds and not any(map(change.means, grants)):
+        grants = [*grants, new]
+    return [replace(grant, **change.options) if change.means(grant) else grant for grant in grants]
+
+
+def with_grants(member: Role, group: int, grants: Sequence[Membership]) -> Role:
+    """The member with other grants of one role. Grants that PostgreSQL 15 could make are stored as they always were."""
+    groups = tuple(oid for oid in member.member_of if oid != group)
+    admins = tuple(oid for oid in member.admin_of if oid != group)
+    others = tuple(grant for grant in member.memberships if grant.role != group)
+    plain = all(grant.inherit is None and grant.may_set for grant in grants)
+    return replace(
+        member,
+        member_of=(*groups, group) if grants else groups,
+        admin_of=(*admins, group) if any(grant.admin for grant in grants) else admins,
+        memberships=others if plain else (*others, *grants),
+    )
+
+
+def with_fixed_inheritance(member: Role) -> Role:
+    """The member with memberships that no longer follow its attribute INHERIT."""
+    grants = [grant for group in member.member_of for grant in grants_to(member, group)]
+    fixed = [replace(grant, inherit=member.inherit) if grant.inherit is None else grant for grant in grants]
+    return replace(member, memberships=tuple(fixed))
+
+
+def check_may_join(member: Role, group: Role) -> None:
+    """Raises: 0LP01 for pg_database_owner, whose only member is the owner of the current database."""
+    if group.id == DATABASE_OWNER:
+        raise QueryError(f'role "{group.name}" cannot have explicit members', "0LP01")
+    if member.id == DATABASE_OWNER:
+        raise QueryError(f'role "{member.name}" cannot be a member of any role', "0LP01")
+
+
+def check_giver(ddl: Ddl, group: Role) -> None:
+    """Raises: 42501 unless the user may let others into a role."""
+    access = ddl.ctx.access
+    if access is None:
+        return
+    if group.superuser:
+        raise QueryError("must be superuser to alter superusers", "42501")
+    if not access.role.create_role and not administers(ddl.catalog, access.role, group):
+        raise QueryError(f'must have admin option on role "{group.name}"', "42501")
