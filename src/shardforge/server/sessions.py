@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Protocol
 
 from shardforge.config import Config
@@ -240,6 +241,7 @@ class Sessions:
         settings.inherited, settings.chosen = inherited, frozenset((*chosen, *given))
         self._attach(instance)
         session = Session(instance, user=user, database=database, secret=secret, origin=origin, settings=settings)
+        session.timer.terminate = partial(self._terminate, session)
         if as_role != NO_ROLE:
             _become(session, as_role)
         return session
@@ -297,6 +299,11 @@ class Sessions:
             client.terminate(reason)
         if closing:
             await asyncio.wait(closing)
+
+    def _terminate(self, session: Session, reason: TransactionError) -> None:
+        client = self._client_of(session)
+        if client is not None:
+            client.terminate(reason)
 
     def _client_of(self, session: Process) -> Client | None:
         return self.clients.get(session) if isinstance(session, Session) else None

@@ -157,4 +157,4 @@ def test_the_settings_at_the_head_of_older_and_newer_dumps(server: ServerProcess
     with psycopg.connect(server.dsn, autocommit=True) as connection:
         connection.execute("SET default_with_oids = false; SET transaction_timeout = 0")
         with pytest.raises(psycopg.errors.FeatureNotSupported):
-            connection.execute("SET transaction_timeout = '1s'")
+            connection.execute("SET default_with_oids = true")

@@ -179,6 +179,8 @@ class SettingRow(NamedTuple):
     context: str
     category: str
     short_desc: str
+    span: str = ""
+    """The versions of PostgreSQL that have it, for `releases.versions_in`."""
 
 
 Row = TypeVar("Row")
@@ -450,9 +452,9 @@ def keywords() -> tuple[tuple[str, str, bool, str, str], ...]:
 
 @cache
 def settings() -> dict[str, SettingRow]:
-    """Every run-time parameter, by its name in lower case."""
-    rows = (line.split("\t") for line in _lines("pg_settings"))
+    """Every run-time parameter, by its name in lower case. A row with a span replaces that of PostgreSQL 15."""
+    rows = (line.split("\t") for line in _lines("pg_settings") + _lines("versioned_settings"))
     return {
-        f[0].lower(): SettingRow(f[0], f[1], f[2], f[3], f[4], tuple(filter(None, f[5].split(","))), f[6], f[7], f[8])
+        f[0].lower(): SettingRow(f[0], f[1], f[2], f[3], f[4], tuple(filter(None, f[5].split(","))), *f[6:])
         for f in rows
     }

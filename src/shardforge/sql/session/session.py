@@ -49,6 +49,7 @@ from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import commit, on_commit, readiness, shared_snapshots
 from shardforge.sql.session.transaction.savepoint import Savepoints
+from shardforge.sql.session.transaction.timeout import TransactionTimer
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.newest import Fetch
 
@@ -90,6 +91,7 @@ class Session(SessionState):
         self.large_objects = LargeObjects(self)
         self.savepoints = Savepoints(self, self.advisory, self.large_objects)
         self.slots = SessionSlots(self)
+        self.timer = TransactionTimer(self)
         instance.add(self)
 
     def virtual_context(self) -> Introspection:
@@ -222,6 +224,8 @@ class Session(SessionState):
         if self.past is not None:
             self.past.ended()
         self.settings.end_transaction(committed=committed)
+        if self.settings.transaction_timeout_ms:  # a script or a procedure goes on with the next transaction
+            self.timer.restart()
         if self._context is not None:
             self._context.transaction_ended()
         self.adopt_transaction_defaults()
@@ -268,6 +272,7 @@ class Session(SessionState):
         if self.savepoints:
             await self.savepoints.fail()
             return
+        self.timer.stop()
         transaction, self._transaction = self._transaction, None
         if transaction is not None:
             await transaction.rollback()
@@ -288,6 +293,8 @@ class Session(SessionState):
                 self.config_changes = self.instance.live.changes
                 self.settings.inherit(defaults_of(self.instance.live))
                 self.adopt_transaction_defaults()
+            if self.settings.transaction_timeout_ms:
+                self.timer.restart()
         self.query = text
         self.routines.bound = None
         self.state = "active"
@@ -476,6 +483,7 @@ class Session(SessionState):
 
     async def _leave(self) -> None:
         """Give up advisory locks, channels, statements and temporary tables. Each goes also if one before it fails."""
+        self.timer.stop()
         leaving = ExitStack()
         keeps = self.advisory_holds and temporary.schema_of(self)
         leaving.callback(self._drop_temporary, self.advisory.keep() if keeps else None)

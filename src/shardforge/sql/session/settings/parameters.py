@@ -19,6 +19,7 @@ from shardforge.config.sections import Config, value_of
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.passwords import ITERATIONS
 from shardforge.sql.catalog.replication.slots import SLOTS_MAX
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING, VERSIONS, only_for_databases
@@ -107,13 +108,6 @@ def _with_oids(value: str) -> str:
     if switch(value) != "off":
         raise unsupported("a table declared WITH OIDS")
     return "off"
-
-
-def _no_timeout(value: str) -> str:
-    """Dumps of PostgreSQL 17 and newer turn it off."""
-    if _typed("statement_timeout")(value) != "0":
-        raise unsupported("a transaction_timeout other than 0")
-    return "0"
 
 
 def _integer(low: int, high: int) -> Callable[[str], str]:
@@ -243,6 +237,7 @@ _TABLE = [
         "notice",
         _one_of("debug5", "debug4", "debug3", "debug2", "debug1", "debug", "log", "info", "notice", "warning", "error"),
     ),
+    Parameter("createrole_self_grant", "", _one_of("")),
     Parameter("DateStyle", "ISO, MDY", lambda value: date_style(value, "ISO, MDY"), reported=True),
     _like_postgresql("deadlock_timeout", "1s"),
     Parameter("default_table_access_method", "heap", _one_of("heap")),
@@ -287,8 +282,10 @@ _TABLE = [
     Parameter("max_prepared_transactions", "0", _any, read_only=True),
     Parameter("password_encryption", "scram-sha-256", _one_of("scram-sha-256", "md5")),
     Parameter("quote_all_identifiers", "off", _only_off),
+    Parameter("reserved_connections", "0", _any, read_only=True),
     Parameter("role", "none", _any),
     Parameter("row_security", "on", switch),
+    Parameter("scram_iterations", str(ITERATIONS), _one_of(str(ITERATIONS))),
     Parameter("search_path", '"$user", public', _search_path),
     Parameter("server_encoding", "UTF8", _any, reported=True, read_only=True),
     Parameter("server_version", _TOLD["server_version"], _any, reported=True, read_only=True),
@@ -324,7 +321,7 @@ _TABLE = [
     Parameter("transaction_deferrable", "off", switch),
     Parameter("transaction_isolation", "read committed", _ISOLATION),
     Parameter("transaction_read_only", "off", switch),
-    Parameter("transaction_timeout", "0", _no_timeout),
+    _like_postgresql("transaction_timeout", "0"),
     Parameter("transform_null_equals", "off", _only_off),
     Parameter("wal_level", "logical", _any, read_only=True),
     Parameter("data_directory_mode", "0700", _any, read_only=True),  # pg_recvlogical asks for it
@@ -425,8 +422,7 @@ def check_stored(name: str, value: str) -> None:
     if row is not None and name not in ("timezone", "datestyle"):
         _checked(Parameter(row.name, "", _any if row.vartype == "string" else _typed(name)), value)
     elif name in PARAMETERS or "." not in name:
-        if name != "transaction_timeout":
-            _checked(parameter(name), value)
+        _checked(parameter(name), value)
     else:
         check_custom_name(name)
 

@@ -12,7 +12,7 @@ from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.relations import Setting
 from shardforge.sql.ddl.session_defaults import SUPERUSERS
-from shardforge.sql.pgdata.releases import DEFAULT_VERSION
+from shardforge.sql.pgdata.releases import DEFAULT_VERSION, versions_in
 from shardforge.sql.session.settings.parameter_types import without_unit
 from shardforge.sql.session.settings.parameters import (
     PARAMETERS,
@@ -69,6 +69,9 @@ class Settings:
         """The defaults of the cluster, for a client's session. The node's own sessions do not follow them."""
         self.chosen: frozenset[str] = frozenset()
         """The names whose defaults its role, its database or its client have given."""
+        self.transaction_timeout_ms = 0
+        self.on_transaction_timeout: Callable[[], None] | None = None
+        """Called when that value has changed, because it holds for the running transaction too."""
         self._refresh()
 
     @property
@@ -106,6 +109,11 @@ class Settings:
         self.lock_timeout_ms = milliseconds(current["lock_timeout"])
         self.idle_in_transaction_timeout_ms = milliseconds(current["idle_in_transaction_session_timeout"])
         self.idle_timeout_ms = milliseconds(current["idle_session_timeout"])
+        limit = milliseconds(current["transaction_timeout"])
+        if limit != self.transaction_timeout_ms:
+            self.transaction_timeout_ms = limit
+            if self.on_transaction_timeout is not None:
+                self.on_transaction_timeout()
         self.replica = current["session_replication_role"] == "replica"
         """Whether triggers and foreign keys are those of a replica: most do nothing there."""
         self.search_path = current["search_path"]
@@ -154,8 +162,9 @@ class Settings:
         self._refresh()
 
     def all(self) -> list[Setting]:
-        """Every parameter, by name."""
-        return [self._described(name) for name in sorted(self._current)]
+        """Every parameter, by name. Those of other versions of PostgreSQL can be set and shown, but are not listed."""
+        found = [self._described(name) for name in sorted(self._current)]
+        return [one for one in found if one.row is None or self._postgresql_version in versions_in(one.row.span)]
 
     def _described(self, name: str) -> Setting:
         known, row = PARAMETERS.get(name), pgdata.settings().get(name)
