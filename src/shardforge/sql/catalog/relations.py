@@ -206,8 +206,10 @@ class VirtualContext(Protocol):
         """The large objects of the database."""
         ...
 
-    def prepared_statements(self) -> Iterable[tuple[str, str, int | None, tuple[int, ...], bool]]:
-        """(name, text, prepare time, parameter type oids, made by SQL rather than the protocol)."""
+    def prepared_statements(
+        self,
+    ) -> Iterable[tuple[str, str, int | None, tuple[int, ...], tuple[int, ...] | None, bool]]:
+        """(name, text, prepare time, parameter type oids, result type oids, made by SQL rather than the protocol)."""
         ...
 
     def cursors(self) -> Iterable[tuple[str, str, bool, bool, bool, int | None]]:

@@ -16,7 +16,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.catalog.statistics import encode_statistics, statistics_key
+from shardforge.sql.catalog.statistics import TableStatistics, encode_statistics, statistics_key
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
@@ -47,6 +47,11 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
         raise QueryError(f'unrecognized {word} option "{min(unknown)}"', "42601")
     given = {option["defname"] for option in options if is_on(option)}
     _check_options(options, given)
+    if "only_database_stats" in given:
+        if node.get("rels") or given - {"only_database_stats", "verbose", "process_main", "process_toast"}:
+            others = "a list of tables" if node.get("rels") else "other VACUUM options"
+            raise QueryError(f"ONLY_DATABASE_STATS cannot be specified with {others}", "0A000")
+        return word
     tables: list[Table] = []
     columns: dict[int, Sequence[str]] = {}
     for item in node.get("rels", []):
@@ -72,7 +77,7 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
         if "analyze" in given or not is_vacuum:
             locked = await _locked(ddl, table, word, skips="skip_locked" in given, named=bool(node.get("rels")))
             if locked is not None:
-                await _analyze(ddl, locked, columns.get(table.id, ()))
+                await analyze(ddl, locked, columns.get(table.id, ()))
     return word
 
 
@@ -107,7 +112,7 @@ async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool
     return None
 
 
-async def _analyze(ddl: Ddl, locked: Table, names: Sequence[str]) -> None:
+async def analyze(ddl: Ddl, locked: Table, names: Sequence[str]) -> None:
     """Store new statistics of a table. `names`: the columns that get new ones; none stands for all."""
     transaction, renewer = ddl.transaction, ddl.ctx.renewer
     transaction.begin_statement()
@@ -122,8 +127,13 @@ async def _analyze(ddl: Ddl, locked: Table, names: Sequence[str]) -> None:
         named = {column.id: found.columns[column.id] for column in locked.columns if column.name in names}
         found = replace(found, columns=named if old is None else old.columns | named)
     found = replace(found, analyzed_us=ddl.ctx.statement_us, autoanalyzed_us=0 if old is None else old.autoanalyzed_us)
+    await store_statistics(ddl, locked, found)
+
+
+async def store_statistics(ddl: Ddl, locked: Table, found: TableStatistics) -> None:
+    """Give a table other statistics, in the session's transaction."""
     place = ddl.database_id, locked.id
-    await put_locked(transaction, {statistics_key(place): encode_statistics(place, found)})
+    await put_locked(ddl.transaction, {statistics_key(place): encode_statistics(place, found)})
     ddl.ctx.catalog = ddl.catalog.with_statistics({locked.id: found}, committed=False)
 
 

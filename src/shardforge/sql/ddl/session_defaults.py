@@ -11,12 +11,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind import BindEnvironment, NameUses
+from shardforge.sql.bind.query.from_clause import bind_view
+from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import Database
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import database_named
 from shardforge.sql.ddl.privileges.roles import changeable
 from shardforge.sql.ddl.set_clauses import stored_setting
 from shardforge.sql.pgdata.releases import VERSION_SETTING, only_for_databases
+from shardforge.sql.types import oids
 
 SUPERUSERS: Final = frozenset({"session_replication_role", "log_statement", "log_min_duration_statement"})
 """Settings that only superusers may change: they switch off triggers and foreign keys, or the log."""
@@ -58,8 +63,36 @@ def settings_from(template: Database) -> dict[int, dict[str, str]]:
 async def _set_in_database(ddl: Ddl, name: str, setting: Node, role: int, tag: str) -> str:
     database = database_named(ddl, name)
     settings = {**database.settings, role: _changed(ddl, database.settings.get(role, {}), setting)}
-    await ddl.put(replace(database, settings={role: some for role, some in settings.items() if some}))
+    changed = replace(database, settings={role: some for role, some in settings.items() if some})
+    await ddl.put(changed)
+    if changed.postgresql_version != database.postgresql_version:
+        _check_views(ddl, changed)
     return tag
+
+
+def _check_views(ddl: Ddl, database: Database) -> None:
+    """Raises: 2BP01 if a view reads a column of the catalog that the new version lacks, or has with another type."""
+    catalog = ddl.catalog
+    if database.id != ddl.database_id and (other := ddl.store.snapshot_of(database.id)) is not None:
+        catalog = other.with_changes([ddl.change(database)])
+    for relation, view in each(list(catalog.queries())):
+        environment = BindEnvironment(catalog, view.search_path, ddl.ctx.settings, names=NameUses())
+        try:
+            outputs = bind_view(Scope(Shared(environment)), view).outputs
+        except QueryError as error:
+            raise _stopped_by(relation.name, database, error.message) from None
+        for column, output in zip(relation.columns, outputs, strict=False):
+            if output.type not in (column.type_oid, oids.UNKNOWN):
+                raise _stopped_by(relation.name, database, f'column "{column.name}" has another type')
+
+
+def _stopped_by(view: str, database: Database, reason: str) -> QueryError:
+    return QueryError(
+        f'cannot change the version of database "{database.name}" because view "{view}" depends on it',
+        "2BP01",
+        detail=f"In version {database.postgresql_version}, {reason}.",
+        hint="Drop the view, and create it again afterwards.",
+    )
 
 
 def _changed(ddl: Ddl, settings: Mapping[str, str], setting: Node) -> dict[str, str]:

@@ -34,7 +34,7 @@ WITHOUT_EFFECT: Final = {
     "LIKE": Clause(),
     "XMLPARSE": Clause(),
     "CASCADE": Clause("AlterDomainStmt.behavior DropSubscriptionStmt.behavior GrantRoleStmt.behavior"),
-    "GRANTED BY": Clause("GrantRoleStmt.grantor"),
+    "GRANTED BY": Clause(),
     "GRANT ON LANGUAGE": Clause(),
     "CREATE DATABASE": Clause(),
     "CREATE SUBSCRIPTION": Clause(),
@@ -48,6 +48,7 @@ WITHOUT_EFFECT: Final = {
     "EXPLAIN": Clause(options="verbose buffers timing summary settings wal generic_plan"),
     "VACUUM, ANALYZE": Clause(
         options="verbose full freeze disable_page_skipping index_cleanup process_toast truncate parallel"
+        " process_main buffer_usage_limit skip_database_stats only_database_stats"
     ),
     "CLUSTER, REINDEX": Clause(options="verbose"),
 }

@@ -137,8 +137,9 @@ def pg_file_settings(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_hba_file_rules")
 def pg_hba_file_rules(ctx: VirtualContext) -> Iterator[Record]:
     """The rules for logins at this node."""
-    for rule in ctx.live.now.security.rules_in_force:
+    for number, rule in enumerate(ctx.live.now.security.rules_in_force, start=1):
         yield {
+            "rule_number": number,
             "line_number": rule.line,
             "type": rule.type,
             "database": Array([name.replace('"', "") for name in rule.databases]),
@@ -171,12 +172,13 @@ def _kind_of(setting: Setting) -> Record:
 @rows_of("pg_prepared_statements")
 def pg_prepared_statements(ctx: VirtualContext) -> Iterator[Record]:
     """The session's prepared statements."""
-    for name, text, moment, types, from_sql in ctx.prepared_statements():
+    for name, text, moment, types, results, from_sql in ctx.prepared_statements():
         yield {
             "name": name,
             "statement": text,
             "prepare_time": moment,
             "parameter_types": Array(types),
+            "result_types": None if results is None else Array(results),
             "from_sql": from_sql,
             "generic_plans": 0,
             "custom_plans": 0,

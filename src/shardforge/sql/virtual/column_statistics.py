@@ -1,4 +1,4 @@
-"""pg_stats: the statistics of columns and of index expressions, as far as the user may read their values.
+"""pg_stats and pg_statistic: the statistics of columns and of index expressions, as far as the user may read them.
 
 Source: PostgreSQL 15, src/backend/catalog/system_views.sql.
 """
@@ -14,6 +14,7 @@ from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.privileges import column_rights, rights_of
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.statistics import ColumnStatistics, TableStatistics, value_codec
+from shardforge.sql.pgdata import btree_operators
 from shardforge.sql.stored.chosen_names import column_labels
 from shardforge.sql.types.array import format_array
 from shardforge.sql.types.registry import output_function
@@ -23,6 +24,9 @@ from shardforge.sql.virtual.listings import schema_name
 
 _SCALING: Final = 0.1
 """With more different values than this share of the rows, `n_distinct` is shown as a negative share."""
+_SLOTS: Final = 5
+_COMMON, _HISTOGRAM = 1, 2
+_LESS, _EQUAL = 1, 3
 _REAL: Final = struct.Struct("f")
 
 
@@ -32,24 +36,49 @@ def pg_stats(ctx: VirtualContext) -> Iterator[Record]:
     access = ctx.access
     for table in ctx.snapshot.tables():
         found = ctx.snapshot.statistics_of(table)
-        if found is None or not found.rows or (access is not None and limited_by(ctx.snapshot, table, access.role)):
+        if found is None or (access is not None and limited_by(ctx.snapshot, table, access.role)):
             continue
         reads_all = access is None or "r" in rights_of(table, access.roles)
         for column in table.columns:
             granted = reads_all or (access is not None and "r" in column_rights(table, column.id, access.roles))
-            if granted and not column.hidden and column.id in found.columns:
-                yield _record(ctx, table, table.name, column.name, found.columns[column.id], found.rows)
+            if granted and not column.hidden and _is_known(found.columns.get(column.id)):
+                record = _record(ctx, table, table.name, column.name, found.columns[column.id], found.rows)
+                yield record | {"starelid": table.id, "staattnum": column.id}
         if access is None or (reads_all and access.owns(table)):  # an index has no rights but its owner's
             yield from _of_expressions(ctx, table, found)
+
+
+@rows_of("pg_statistic")
+def pg_statistic(ctx: VirtualContext) -> Iterator[Record]:
+    """The rows of pg_stats by oids, with their lists in numbered slots."""
+    for row in pg_stats(ctx):
+        row.update(
+            stainherit=False, stanullfrac=row["null_frac"], stawidth=row["avg_width"], stadistinct=row["n_distinct"]
+        )
+        row.update({f"{name}{slot + 1}": 0 for name in ("stakind", "staop", "stacoll") for slot in range(_SLOTS)})
+        lists = (
+            (row["most_common_vals"], row["most_common_freqs"], _COMMON, _EQUAL),
+            (row["histogram_bounds"], None, _HISTOGRAM, _LESS),
+        )
+        for slot, (values, numbers, kind, strategy) in enumerate((one for one in lists if one[0]), start=1):
+            row[f"stakind{slot}"], row[f"stavalues{slot}"], row[f"stanumbers{slot}"] = kind, values, numbers
+            row[f"staop{slot}"] = btree_operators().get((row["type"], row["type"], strategy), 0)
+        yield row
+
+
+def _is_known(found: ColumnStatistics | None) -> bool:
+    """The sample of an empty table says nothing of its columns."""
+    return found is not None and found != ColumnStatistics(found.type_oid, 0.0, 0.0, 0)
 
 
 def _of_expressions(ctx: VirtualContext, table: Table, statistics: TableStatistics) -> Iterator[Record]:
     for index in table.indexes:
         found = statistics.indexes.get(index.id)
-        if found is not None and found.expressions:
+        if found is not None and found.expressions and statistics.rows:
             names = column_labels(ctx.snapshot, table, index.columns)
             for place, values in found.expressions.items():
-                yield _record(ctx, table, index.name, names[place], values, statistics.rows * found.share)
+                record = _record(ctx, table, index.name, names[place], values, statistics.rows * found.share)
+                yield record | {"starelid": index.id, "staattnum": place + 1}
 
 
 def _record(
@@ -60,6 +89,7 @@ def _record(
         "schemaname": schema_name(ctx, table.schema_id),
         "tablename": relation,
         "attname": column,
+        "type": found.type_oid,
         "inherited": False,
         "null_frac": _real(found.null_share),
         "avg_width": found.width,

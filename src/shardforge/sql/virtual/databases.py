@@ -30,6 +30,7 @@ def pg_database(ctx: VirtualContext) -> Iterator[Record]:
             "datlocprovider": "c",
             "datistemplate": database.template,
             "datallowconn": not database.closed,
+            "dathasloginevt": False,
             "datconnlimit": -1,
             "datfrozenxid": 0,
             "datminmxid": 1,

@@ -27,6 +27,7 @@ def pg_publication(ctx: VirtualContext) -> Iterator[Record]:
             "pubowner": found.owner,
             "puballtables": found.all_tables,
             "pubviaroot": found.via_root,
+            "pubgencols": "n",
             **{f"pub{action}": action in found.actions for action in ACTIONS},
         }
 
@@ -93,6 +94,10 @@ def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
                 "wal_status": "lost" if slot.lost else "reserved" if left > limit // 2 else "unreserved",
                 "safe_wal_size": None if slot.lost else left,
                 "two_phase": False,
+                "conflicting": False,
+                "invalidation_reason": "wal_removed" if slot.lost else None,
+                "failover": False,
+                "synced": False,
             }
 
 
@@ -134,6 +139,7 @@ def _subscriptions(ctx: VirtualContext) -> list[Subscription]:
 @rows_of("pg_subscription")
 def pg_subscription(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each subscription of this database. Only superusers see the source, and nobody its password."""
+    as_letter = ctx.snapshot.database.postgresql_version >= 16
     for found in _subscriptions(ctx):
         yield {
             "oid": found.id,
@@ -143,9 +149,13 @@ def pg_subscription(ctx: VirtualContext) -> Iterator[Record]:
             "subowner": found.owner,
             "subenabled": found.enabled,
             "subbinary": found.binary,
-            "substream": found.streaming,
+            "substream": "ft"[found.streaming] if as_letter else found.streaming,
             "subtwophasestate": "d",
             "subdisableonerr": found.disable_on_error,
+            "subpasswordrequired": True,
+            "subrunasowner": True,
+            "subfailover": False,
+            "suborigin": "any",
             "subconninfo": found.shown_connection if ctx.access is None else "",
             "subslotname": found.slot,
             "subsynccommit": found.synchronous_commit,
@@ -176,6 +186,7 @@ def pg_stat_subscription(ctx: VirtualContext) -> Iterator[Record]:
             continue
         behind = one.lag_us(ctx.statement_us)
         yield known | {
+            "worker_type": "apply",
             "pid": one.process_id,
             "received_lsn": one.received or None,
             "last_msg_send_time": one.sent_us or None,

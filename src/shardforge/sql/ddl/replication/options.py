@@ -34,11 +34,13 @@ class Options:
             raise QueryError(f"{name} requires a parameter", "42601")
         return found
 
-    def flag(self, name: str, *, default: bool) -> bool:
+    def flag(self, name: str, *, default: bool, also_true: str = "") -> bool:
         """Raises: 42601 for a value that is neither true nor false."""
         if name not in self._given:
             return default
         text = (self._given[name] or "true").lower()
+        if text == also_true:
+            return True
         if text not in ("true", "on", "1", "false", "off", "0"):
             raise QueryError(f"{name} requires a Boolean value", "42601")
         return text in ("true", "on", "1")

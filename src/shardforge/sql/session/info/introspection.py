@@ -242,8 +242,8 @@ class Introspection:
             wait_here(read())
         return self._large_objects or []
 
-    def prepared_statements(self) -> Iterator[tuple[str, str, int, tuple[int, ...], bool]]:
-        """(name, text, prepare time, parameter type oids, made by SQL) of the named ones."""
+    def prepared_statements(self) -> Iterator[tuple[str, str, int, tuple[int, ...], tuple[int, ...] | None, bool]]:
+        """(name, text, prepare time, parameter type oids, result type oids, made by SQL) of the named ones."""
         for name, prepared in self.session.prepared.items():
             if name:
                 yield (
@@ -251,6 +251,7 @@ class Introspection:
                     prepared.text,
                     self.statement_us,
                     prepared.described_types,
+                    None if prepared.columns is None else tuple(column.type for column in prepared.columns),
                     prepared.by_sql,
                 )
 

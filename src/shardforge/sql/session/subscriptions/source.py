@@ -20,7 +20,8 @@ from shardforge.sql.session.replication.pgoutput import lsn_of, lsn_text
 _SETTINGS: Final = (
     "SET datestyle = ISO; SET intervalstyle = postgres; SET extra_float_digits = 3; SET bytea_output = hex;"
     " SET search_path = ''; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0;"
-    " SET row_security = off"
+    " SET row_security = off;"
+    " SELECT set_config('transaction_timeout', '0', false) WHERE current_setting('transaction_timeout', true) <> '0'"
 )
 """Values are written so that they mean the same here, and a policy cannot silently hide rows from the copy."""
 _WITH_IDLE_TIMEOUT: Final = 140000

@@ -26,7 +26,8 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.subscriptions.source import Source, local_table
 from shardforge.sql.session.transaction import read_only
 
-_LASTING: Final = ("slot_name", "synchronous_commit", "binary", "streaming", "disable_on_error")
+_NEWER: Final = ("origin", "failover", "run_as_owner", "password_required")
+_LASTING: Final = ("slot_name", "synchronous_commit", "binary", "streaming", "disable_on_error", *_NEWER)
 _AT_CREATION: Final = ("connect", "enabled", "create_slot", "copy_data", "two_phase")
 _POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
 
@@ -55,7 +56,19 @@ async def _with_connection(session: SessionState, found: Subscription, connectio
     return replace(found, connection=connection, shown_connection=await session.instance.upstreams.shown(connection))
 
 
+def _check_newer(options: Options) -> None:
+    """Raises: 0A000 if an option of PostgreSQL 16 to 18 asks for something else than every subscription does here."""
+    if options.text("origin", "any").lower() != "any":
+        raise unsupported("a subscription with an origin other than any")
+    if options.flag("failover", default=False):
+        raise unsupported("a subscription with failover")
+    if not options.flag("run_as_owner", default=True):
+        raise unsupported("a subscription with run_as_owner = false")
+    options.flag("password_required", default=True)  # it never binds a superuser, and nobody else subscribes
+
+
 def _with_options(found: Subscription, options: Options) -> Subscription:
+    _check_newer(options)
     slot: str | None = options.text("slot_name", found.slot or "none")
     if slot is None or slot == "none":
         slot = None
@@ -66,7 +79,7 @@ def _with_options(found: Subscription, options: Options) -> Subscription:
         slot=slot,
         synchronous_commit=options.text("synchronous_commit", found.synchronous_commit),
         binary=options.flag("binary", default=found.binary),
-        streaming=options.flag("streaming", default=found.streaming),
+        streaming=options.flag("streaming", default=found.streaming, also_true="parallel"),
         disable_on_error=options.flag("disable_on_error", default=found.disable_on_error),
     )
 
