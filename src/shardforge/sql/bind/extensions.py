@@ -8,11 +8,11 @@ from typing import Final
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind.scope import Shared
-from shardforge.sql.catalog.extensions import EVERY, STORED, STORED_EXTENSION
+from shardforge.sql.catalog.extensions import EVERY, STORED, STORED_EXTENSION, STORED_NEWER
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types.registry import stored_type
 
-_STORED: Final = re.compile(STORED_EXTENSION.removeprefix("pg_catalog.") + r"(\d+)")
+_STORED: Final = re.compile(rf"(?:{STORED_EXTENSION}|{STORED_NEWER})(\d+)".replace("pg_catalog.", ""))
 
 
 def sources(shared: Shared, name: Sequence[str]) -> frozenset[str]:
@@ -32,6 +32,6 @@ def stored_type_name(name: Sequence[str]) -> int:
 
 
 def stored_name(name: Sequence[str]) -> int:
-    """The object of an extension that stored text spells by its oid; 0 for any other name."""
+    """The newer function or the object of an extension that stored text spells by its oid; 0 for any other name."""
     found = _STORED.fullmatch(name[-1]) if len(name) == 2 and name[0] == "pg_catalog" else None
     return 0 if found is None else int(found[1])

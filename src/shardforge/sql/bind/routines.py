@@ -1,6 +1,7 @@
 """Functions of the database's own among the candidates of a call, by the search path.
 
 A function hides those of later schemas that take the same arguments; pg_catalog comes first unless the path names it.
+The functions that PostgreSQL 16 to 18 added count only for a call that no other function fits.
 Source: PostgreSQL 15, src/backend/catalog/namespace.c (FuncnameGetCandidates).
 """
 
@@ -31,6 +32,7 @@ from shardforge.sql.catalog.routines import STORED_ROUTINE, operator_row
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, real_schema_name
 
 _STORED: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_(\d+)")
+_NEWER: Final = frozenset({pgdata.NEWER})
 
 
 def proc_row(shared: Shared, oid: int) -> pgdata.ProcRow | None:
@@ -83,6 +85,15 @@ def resolve(
     scope: Scope, name: Sequence[str], actual: tuple[int, ...], names: tuple[str, ...], *, expand: bool
 ) -> FunctionCandidate | Ambiguous | Missing:
     """The function that a call means. The schema that `name` may begin with exists."""
+    found = _resolve_as_in_15(scope, name, actual, names, expand=expand)
+    if found is MISSING and (len(name) == 1 or name[-2] == "pg_catalog"):
+        return resolve_function(name[-1], actual, names, expand, _NEWER)
+    return found
+
+
+def _resolve_as_in_15(
+    scope: Scope, name: Sequence[str], actual: tuple[int, ...], names: tuple[str, ...], *, expand: bool
+) -> FunctionCandidate | Ambiguous | Missing:
     catalog: Any = scope.shared.catalog
     stored_call = _STORED.fullmatch(".".join(name)) if len(name) > 1 else None
     if stored_call is not None:
@@ -91,7 +102,7 @@ def resolve(
     if not own:
         stored = pgdata.proc_by_oid(stored_name(name))
         wanted = name[-1] if stored is None else stored.proname
-        among = sources(scope.shared, name) if stored is None else frozenset({pgdata.extension_of(stored.oid)})
+        among = sources(scope.shared, name) if stored is None else frozenset({pgdata.source_of(stored.oid)})
         return resolve_function(wanted, actual, names, expand, among)
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
     for schema_name in _schemas(scope, name):

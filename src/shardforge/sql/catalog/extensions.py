@@ -13,8 +13,10 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Extension
 
 STORED_EXTENSION: Final = "pg_catalog.extension_"
+STORED_NEWER: Final = "pg_catalog.newer_"
+"""Stored text spells a function of PostgreSQL 16 to 18 by its oid, because a user's function may take its name."""
 EVERY: Final = pgdata.CORE | {pgdata.INFORMATION_SCHEMA, *pgdata.extensions()}
-"""The names of all sources of functions and operators."""
+"""The names of all sources of functions and operators, but for `pgdata.NEWER`."""
 STORED: Final = EVERY - {"intarray"}
 """The sources that a bare name in stored text may mean. intarray would hide built-in operators such as `@>`."""
 

@@ -25,7 +25,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
     fields_of,
 )
-from shardforge.sql.catalog.extensions import STORED_EXTENSION
+from shardforge.sql.catalog.extensions import STORED_EXTENSION, STORED_NEWER
 from shardforge.sql.catalog.object_names import objects_named, visible_objects
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE, signature
@@ -53,6 +53,7 @@ _NAMED: Final = re.compile(rf"(?:{'|'.join(map(re.escape, _SPELLINGS))})(\d+)(?:
 _OPERATOR: Final = re.compile(rf"OPERATOR\({re.escape(STORED_EXTENSION)}(\d+)\.([^)]+)\)")
 REGCLASS_CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::regclass")
 _ROUTINE: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_\d+")
+_NEWER: Final = re.compile(rf"{re.escape(STORED_NEWER)}(\d+)")
 _CONSTANT: Final = re.compile(r"(?<!')'([^']*)'::float8(\[\])?::" + re.escape(STORED_ENUM) + r"(\d+)")
 
 
@@ -130,6 +131,10 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
         known = catalog.routines.get(int(match[1]))
         return match[0] if known is None else routine_name(known.routine, catalog, search_path)
 
+    def newer(match: re.Match[str]) -> str:
+        row = pgdata.proc_by_oid(int(match[1]))
+        return match[0] if row is None else newer_name(row.proname, catalog, search_path)
+
     def operator(match: re.Match[str]) -> str:
         schema = hidden_schema(pgdata.extension_of(int(match[1])), catalog, search_path)
         return match[2] if schema is None else f"OPERATOR({quote_identifier(schema)}.{match[2]})"
@@ -144,7 +149,7 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
     text = _FIELD.sub(field, _OPERATOR.sub(operator, text))
     if STORED_ENUM in text:  # the pattern is tried at every character
         text = _CONSTANT.sub(constant, text)
-    return _ROUTINE.sub(called, _NAMED.sub(named, text))
+    return _ROUTINE.sub(called, _NAMED.sub(named, _NEWER.sub(newer, text)))
 
 
 def cast_name(catalog: CatalogSnapshot, ends: tuple[int, int], search_path: Sequence[str]) -> str:
@@ -165,6 +170,13 @@ def routine_name(routine: Routine, catalog: CatalogSnapshot, search_path: Sequen
     schema = catalog.schema_by_id(routine.schema_id)
     assert schema is not None, "a routine's schema exists while the routine does"
     return quote_qualified(schema.name, routine.name)
+
+
+def newer_name(name: str, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
+    """The name of a function of PostgreSQL 16 to 18 as SQL, with its schema if a routine in the path may hide it."""
+    schemas = {schema.id for entry in search_path if (schema := catalog.schema_by_name(entry)) is not None}
+    hidden = any(other.schema_id in schemas for other, _ in catalog.routines.named(name))
+    return quote_qualified("pg_catalog" if hidden else None, name)
 
 
 def routines_named(text: str) -> set[int]:

@@ -3,9 +3,12 @@
 The rows of extensions are here too, under fixed oids (`EXTENSION_OIDS`). A look-up by name is told which extensions
 count, and a look-up by oid finds every row.
 
-`export.sql` and `export_extensions` wrote the TSV files beside this module. Each file is read on first use, and a row
-is parsed only when it is looked up. Fields have PostgreSQL's column names. The data says what exists in PostgreSQL,
-not what is implemented here.
+The functions that PostgreSQL 16 to 18 added are the source `NEWER`. They lie in pg_catalog, but a name means one of
+them only if it means nothing else. So a program for 15 keeps its own `uuidv7`.
+
+`export.sql`, `export_extensions` and `export_newer` wrote the TSV files beside this module. Each file is read on first
+use, and a row is parsed only when it is looked up. Fields have PostgreSQL's column names. The data says what exists in
+PostgreSQL, not what is implemented here.
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ INFORMATION_OIDS: Final = range(13208, 13220)
 INFORMATION_SCHEMA: Final = "information_schema"
 CORE: Final = frozenset({""})
 """The sources when only built-in objects count. Callers add the names of extensions."""
+NEWER: Final = "newer"
+"""The source of the functions that PostgreSQL 16 to 18 added."""
 
 
 class ExtensionRow(NamedTuple):
@@ -186,19 +191,20 @@ class SettingRow(NamedTuple):
 Row = TypeVar("Row")
 
 
-def _lines(table: str) -> list[str]:
-    return files(__name__).joinpath(f"{table}.tsv").read_text("utf-8").splitlines()
+def _lines(*tables: str) -> list[str]:
+    texts = (files(__name__).joinpath(f"{table}.tsv").read_text("utf-8") for table in tables)
+    return [line for text in texts for line in text.splitlines()]
 
 
 class _Lazy(Generic[Row]):
     """Rows by oid (first field) and by name (second field), parsed when looked up and then kept."""
 
-    def __init__(self, table: str, parse: Callable[[str], Row]) -> None:
+    def __init__(self, parse: Callable[[str], Row], *tables: str) -> None:
         self._parse = parse
         self._line: dict[int, str] = {}
         self._row: dict[int, Row] = {}
         self._named: dict[str, list[int]] = defaultdict(list)
-        for line in _lines(table) + _lines(_of_extensions(table)):
+        for line in _lines(*tables):
             oid_text, name, _ = line.split("\t", 2)
             oid = int(oid_text)
             self._line[oid] = line
@@ -217,21 +223,36 @@ class _Lazy(Generic[Row]):
     def named(self, name: str, sources: frozenset[str]) -> tuple[Row, ...]:
         """The rows with this name, by oid."""
         return tuple(
-            row
-            for oid in self._named.get(name, ())
-            if extension_of(oid) in sources and (row := self.get(oid)) is not None
+            row for oid in self._named.get(name, ()) if source_of(oid) in sources and (row := self.get(oid)) is not None
         )
 
     def of(self, source: str) -> Iterator[Row]:
         """The rows of an extension, by oid; "" for PostgreSQL's own."""
         for oid in each(self._line):  # the first time, each is parsed
-            row = self.get(oid) if extension_of(oid) == source else None
+            row = self.get(oid) if source_of(oid) == source else None
             if row is not None:
                 yield row
 
 
-def _of_extensions(table: str) -> str:
-    return table.replace("pg_", "extension_")
+@cache
+def _added() -> dict[int, int]:
+    rows = (line.split("\t") for line in _lines("newer_proc", "newer_cast"))
+    return {int(f[0]): int(f[-1]) for f in rows}
+
+
+def is_newer(oid: int) -> bool:
+    """Whether PostgreSQL 16, 17 or 18 added the function or cast."""
+    return oid in _added()
+
+
+def exists_in(oid: int, version: int) -> bool:
+    """Whether that version of PostgreSQL already has the function or cast."""
+    return _added().get(oid, version) <= version
+
+
+def source_of(oid: int) -> str:
+    """The source in which a look-up by name finds the object."""
+    return NEWER if is_newer(oid) else extension_of(oid)
 
 
 @cache
@@ -348,12 +369,12 @@ def _parse_type(line: str) -> TypeRow:
 
 @cache
 def _procs() -> _Lazy[ProcRow]:
-    return _Lazy("pg_proc", _parse_proc)
+    return _Lazy(_parse_proc, "pg_proc", "newer_proc", "extension_proc")
 
 
 @cache
 def _operators() -> _Lazy[OperatorRow]:
-    return _Lazy("pg_operator", _parse_operator)
+    return _Lazy(_parse_operator, "pg_operator", "extension_operator")
 
 
 def procs(source: str = "") -> Iterator[ProcRow]:
@@ -369,6 +390,18 @@ def proc_by_oid(oid: int) -> ProcRow | None:
 def procs_named(name: str, sources: frozenset[str] = CORE) -> tuple[ProcRow, ...]:
     """The functions with this name; empty when there is none."""
     return _procs().named(name, sources)
+
+
+def newer_procs_named(name: str) -> tuple[ProcRow, ...]:
+    """The functions with this name that PostgreSQL 16 to 18 added. Callers look here last."""
+    return procs_named(name, frozenset({NEWER}))
+
+
+def newer_procs_in(version: int) -> Iterator[ProcRow]:
+    """The newer functions that the catalogs of a version list. One that only got names for its parameters is not."""
+    for row in procs(NEWER):
+        if exists_in(row.oid, version) and all(old.proargtypes != row.proargtypes for old in procs_named(row.proname)):
+            yield row
 
 
 def operators(source: str = "") -> Iterator[OperatorRow]:
@@ -401,7 +434,7 @@ def extension_types() -> tuple[TypeRow, ...]:
 @cache
 def casts() -> dict[tuple[int, int], CastRow]:
     """Every cast, by (source, target)."""
-    rows = (line.split("\t") for line in _lines("pg_cast") + _lines("extension_cast"))
+    rows = (line.split("\t") for line in _lines("pg_cast", "newer_cast", "extension_cast"))
     parsed = (CastRow(int(f[0]), int(f[1]), int(f[2]), int(f[3]), f[4], f[5]) for f in rows)
     return {(row.castsource, row.casttarget): row for row in parsed}
 
@@ -409,7 +442,7 @@ def casts() -> dict[tuple[int, int], CastRow]:
 @cache
 def aggregates() -> dict[int, AggregateRow]:
     """Every aggregate, by pg_proc oid."""
-    rows = (line.split("\t") for line in _lines("pg_aggregate") + _lines("extension_aggregate"))
+    rows = (line.split("\t") for line in _lines("pg_aggregate", "newer_aggregate", "extension_aggregate"))
     parsed = (
         AggregateRow(int(f[0]), f[1], int(f[2]), int(f[3]), int(f[4]), int(f[5]), int(f[6]), f[7] or None) for f in rows
     )
@@ -419,14 +452,14 @@ def aggregates() -> dict[int, AggregateRow]:
 @cache
 def amops() -> tuple[AmopRow, ...]:
     """Every member of a btree or hash operator family."""
-    rows = (line.split("\t") for line in _lines("pg_amop") + _lines("extension_amop"))
+    rows = (line.split("\t") for line in _lines("pg_amop", "extension_amop"))
     return tuple(AmopRow(int(f[0]), int(f[1]), int(f[2]), int(f[3]), f[4], f[5]) for f in rows)
 
 
 @cache
 def opclasses() -> tuple[OpclassRow, ...]:
     """Every operator class."""
-    rows = (line.split("\t") for line in _lines("pg_opclass") + _lines("extension_opclass"))
+    rows = (line.split("\t") for line in _lines("pg_opclass", "extension_opclass"))
     return tuple(
         OpclassRow(
             int(f[0]), int(f[1]), f[2], int(f[3]), int(f[4]), int(f[5]), int(f[6]), f[7] == "t", int(f[8]), *f[9:]

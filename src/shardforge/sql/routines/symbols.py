@@ -35,7 +35,8 @@ def call_of(routine: Routine) -> str:
     extension = PurePosixPath(routine.library).stem
     if routine.language == "c" and extension not in pgdata.extensions():
         raise unsupported(f'loading file "{routine.library}"', hint="LANGUAGE c takes the files of extensions only.")
-    named = [row for row in pgdata.procs(extension) if row.prosrc == routine.source and row.prolang in OF_SYMBOLS]
+    rows = [*pgdata.procs(extension), *(() if extension else pgdata.procs(pgdata.NEWER))]
+    named = [row for row in rows if row.prosrc == routine.source and row.prolang in OF_SYMBOLS]
     if not named and routine.language == "internal":
         raise QueryError(f'there is no built-in function named "{routine.source}"', "42883")
     wanted = _shape(row_of(routine))

@@ -20,7 +20,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.range_calls import is_constructor
 from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION
+from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION, STORED_NEWER
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
 from shardforge.sql.catalog.typenames import REGCLASS_CONSTANT, STORED_DOMAIN, stored_cast, stored_field
@@ -185,6 +185,8 @@ class _Printer:
         name = quote_identifier(e.name or (row.proname if row is not None else ""))
         if e.proc in pgdata.EXTENSION_OIDS:
             name = f"{STORED_EXTENSION}{e.proc}"
+        elif pgdata.is_newer(e.proc):
+            name = f"{STORED_NEWER}{e.proc}"
         elif is_constructor(e.proc, e.type):
             name = f"{STORED_RANGE}{e.type}"
         elif e.proc >= FIRST_USER_OID:

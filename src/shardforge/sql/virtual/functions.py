@@ -73,6 +73,8 @@ def _proc(p: pgdata.ProcRow, languages: dict[str, int]) -> Record:
 def pg_proc(ctx: VirtualContext) -> Iterator[Record]:
     """PostgreSQL's functions: what exists there; one that is not implemented says so when it is called."""
     yield from _procs()
+    newer = {row.oid for row in pgdata.newer_procs_in(ctx.snapshot.database.postgresql_version)}
+    yield from (record for record in _procs_of(pgdata.NEWER) if record["oid"] in newer)
     for record in _procs_of(pgdata.INFORMATION_SCHEMA):
         yield {**record, "pronamespace": INFORMATION_SCHEMA}
     for extension in ctx.snapshot.extensions:
@@ -107,12 +109,18 @@ def user_procs(ctx: VirtualContext) -> Iterator[Record]:
         }
 
 
+def _is_listed(ctx: VirtualContext, oid: int) -> bool:
+    """Whether the database has the object's extension, or tells a version of PostgreSQL that has the object."""
+    if pgdata.extension_of(oid):
+        return ctx.snapshot.extensions.owner_of(oid) is not None
+    return pgdata.exists_in(oid, ctx.snapshot.database.postgresql_version)
+
+
 @rows_of("pg_aggregate")
 def pg_aggregate(ctx: VirtualContext) -> Iterator[Record]:
     """Aggregates."""
-    known = {"", *(extension.name for extension in ctx.snapshot.extensions)}
     for a in (*pgdata.aggregates().values(), *_own_aggregates(ctx)):
-        if pgdata.extension_of(a.aggfnoid) not in known:
+        if not _is_listed(ctx, a.aggfnoid):
             continue
         yield {
             "aggfnoid": a.aggfnoid,
@@ -178,9 +186,8 @@ def pg_operator(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_cast")
 def pg_cast(ctx: VirtualContext) -> Iterator[Record]:
     """Casts."""
-    known = {"", *(extension.name for extension in ctx.snapshot.extensions)}
     for c in pgdata.casts().values():
-        if pgdata.extension_of(c.oid) not in known:
+        if not _is_listed(ctx, c.oid) or (c.castsource, c.casttarget) in ctx.snapshot.routines.casts:
             continue
         yield {
             "oid": c.oid,

@@ -30,6 +30,8 @@ def _procs(ctx: VirtualContext) -> Iterator[tuple[str, pgdata.ProcRow]]:
     for source, schema in sources.items():
         for row in pgdata.procs(source):
             yield schema, row
+    for row in pgdata.newer_procs_in(ctx.snapshot.database.postgresql_version):
+        yield "pg_catalog", row
     for routine, _ in ctx.snapshot.routines:
         yield schema_name(ctx, routine.schema_id), row_of(routine, declared=True)
 

@@ -103,7 +103,8 @@ def _kinds_called(node: Any) -> set[str]:
     found = {kind for value in node.values() for kind in _kinds_called(value)}
     call = node.get("FuncCall")
     if call is not None:
-        rows = pgdata.procs_named(call["funcname"][-1]["String"]["sval"])
+        *schema, name = (part["String"]["sval"] for part in call["funcname"])
+        rows = pgdata.procs_named(name) or (pgdata.newer_procs_named(name) if schema == ["pg_catalog"] else ())
         if "over" in call:
             found.add("w")
         elif rows:

@@ -36,7 +36,7 @@ from shardforge.sql.bind.typenames import lookup_type, strings, type_below_domai
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.parse import parse_expression
-from shardforge.sql.pgdata import extension_of
+from shardforge.sql.pgdata import is_newer, source_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 
@@ -92,15 +92,18 @@ def find_function(
     """The function for these types. Raises 42883 or 42725."""
     _check_schema(scope, name, location)
     found = resolve(scope, name, types, arguments.names, expand=not arguments.variadic)
-    if isinstance(found, FunctionCandidate):
-        if found.row.oid >= FIRST_USER_OID:
-            scope.shared.env.needs.routine(found.row.oid)
-        return found
-    if not arguments.names:
-        made = range_constructor(scope, name, types, expand=not arguments.variadic)
-        if made is not None:
-            return made
-    raise _no_function(scope, name, types, arguments, found, location, word)
+    if not arguments.names and _gives_way(found):
+        found = range_constructor(scope, name, types, expand=not arguments.variadic) or found
+    if not isinstance(found, FunctionCandidate):
+        raise _no_function(scope, name, types, arguments, found, location, word)
+    if found.row.oid >= FIRST_USER_OID:
+        scope.shared.env.needs.routine(found.row.oid)
+    return found
+
+
+def _gives_way(found: FunctionCandidate | Ambiguous | Missing) -> bool:
+    """Whether another meaning of the call goes first, because PostgreSQL 15 would find no function."""
+    return not isinstance(found, FunctionCandidate) or is_newer(found.row.oid)
 
 
 def _check_schema(scope: Scope, name: Sequence[str], location: int) -> None:
@@ -191,7 +194,7 @@ def _as_field(scope: Scope, name: Sequence[str], arguments: Arguments) -> Expres
     for offset, (own, type_oid, typmod) in enumerate(fields_of(scope.shared, row) or ()):
         if own == name[0]:
             function = resolve(scope, name, arguments.types, (), expand=True)
-            return None if isinstance(function, FunctionCandidate) else field_of(row, offset, type_oid, typmod)
+            return field_of(row, offset, type_oid, typmod) if _gives_way(function) else None
     return None
 
 
@@ -213,7 +216,7 @@ def _bind_call(scope: Scope, node: Node) -> Expression:
             return other
     found = find_function(scope, name, arguments.types, arguments, location)
     uses = scope.shared.env.names
-    if uses is not None and (found.row.oid >= FIRST_USER_OID or extension_of(found.row.oid)):
+    if uses is not None and (found.row.oid >= FIRST_USER_OID or source_of(found.row.oid)):
         uses.functions[id(node)] = (node, found.row.oid)
     if scope.shared.env.meanings is not None:
         scope.shared.env.meanings.functions[id(node)] = found

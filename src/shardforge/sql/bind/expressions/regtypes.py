@@ -106,8 +106,20 @@ def _functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
     return []
 
 
+def _newer_functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
+    """The functions of PostgreSQL 16 to 18 that a name may mean, as far as pg_proc lists them.
+
+    A program asks `to_regproc` whether it has to make its own, so the answer follows the version that is told.
+    """
+    catalog: Any = shared.catalog  # stored text is also read without one
+    rows = pgdata.newer_procs_named(parts[-1]) if parts[-2:-1] in ([], ["pg_catalog"]) else ()
+    is_stored = catalog is None or shared.silent
+    return [row for row in rows if is_stored or pgdata.exists_in(row.oid, catalog.database.postgresql_version)]
+
+
 def _only_function(shared: Shared, text: str) -> pgdata.ProcRow:
-    found = _functions(shared, split_name(text))
+    parts = split_name(text)
+    found = _functions(shared, parts) or _newer_functions(shared, parts)
     if not found:
         raise QueryError(f'function "{abridged(text)}" does not exist', "42883")
     if len(found) > 1:
@@ -127,7 +139,8 @@ def _procedure(shared: Shared, text: str) -> int:
         raise QueryError("expected a left parenthesis", "22P02")
     inner = rest[: len(rest) - 1].strip()
     types = frozen(_type(shared, part) for part in sliced.split(inner, ",")) if inner else ()
-    for row in _functions(shared, split_name(name)):
+    parts = split_name(name)
+    for row in _functions(shared, parts) + _newer_functions(shared, parts):
         if row.proargtypes == types:
             return row.oid
     raise QueryError(f'function "{abridged(text)}" does not exist', "42883")

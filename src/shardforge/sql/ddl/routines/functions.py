@@ -404,7 +404,9 @@ def _is_shipped(ddl: Ddl, target: Node) -> bool:
     """Whether an ObjectWithArgs names a function of PostgreSQL or of an extension."""
     schema, name = split_name(ddl, strings(target["objname"]))
     sources = ddl.catalog.sources(ddl.search_path if schema is None else (schema,))
-    rows = pgdata.procs_named(name, sources | pgdata.CORE if schema in (None, "pg_catalog") else sources)
+    rows = pgdata.procs_named(
+        name, sources | pgdata.CORE | {pgdata.NEWER} if schema in (None, "pg_catalog") else sources
+    )
     types = tuple(type_of(ddl, item["TypeName"]) for item in target.get("objargs", []))
     return any(target.get("args_unspecified") or row.proargtypes == types for row in rows)
 

@@ -108,7 +108,7 @@ def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
         for known in ddl.catalog.routines.named(name):
             if schema is not None and known.routine.schema_id == schema.id and known.row.proargtypes == types:
                 return known.routine
-    for row in pgdata.procs_named(name):
+    for row in pgdata.procs_named(name) + pgdata.newer_procs_named(name):
         pairs = zip(types, row.proargtypes, strict=False)
         fits = len(row.proargtypes) == len(types) and all(declared in (given, *TYPES) for given, declared in pairs)
         if fits and can_coerce_all(types, row.proargtypes) and schema_name in (None, "pg_catalog"):

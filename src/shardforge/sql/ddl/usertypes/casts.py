@@ -17,8 +17,8 @@ from shardforge.sql.catalog.routine_parts import Cast
 from shardforge.sql.catalog.routines import row_of
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import strings
-from shardforge.sql.ddl.routines.functions import find_routine
+from shardforge.sql.ddl.names import split_name, strings
+from shardforge.sql.ddl.routines.functions import candidates, find_routine
 from shardforge.sql.ddl.routines.operators import carrier
 from shardforge.sql.ddl.types import require_usage, type_name
 from shardforge.sql.ddl.usertypes.common import shown_type
@@ -44,7 +44,7 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
     if source in DOMAIN_OIDS or target in DOMAIN_OIDS:
         end = "source" if source in DOMAIN_OIDS else "target"
         ddl.ctx.notice("WARNING", "42809", f"cast will be ignored because the {end} data type is a domain")
-    if (source, target) in ddl.catalog.routines.casts or (source, target) in pgdata.casts():
+    if (source, target) in ddl.catalog.routines.casts or _is_fixed(source, target):
         raise QueryError(f"cast from type {shown} already exists", "42710")
     if "func" in node:
         routine, method = _function(ddl, node["func"], source, target), "f"
@@ -58,6 +58,12 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
     with ddl.permitted():
         await ddl.put(replace(routine, casts=(*routine.casts, made), version=routine.version + 1))
     return "CREATE CAST"
+
+
+def _is_fixed(source: int, target: int) -> bool:
+    """Whether a built-in cast is in the way. One that came after PostgreSQL 15 gives way to the user's."""
+    row = pgdata.casts().get((source, target))
+    return row is not None and not pgdata.is_newer(row.oid)
 
 
 def _check_owner(ddl: Ddl, source: int, target: int) -> None:
@@ -81,7 +87,11 @@ def _below(ddl: Ddl, oid: int) -> int:
 
 def _function(ddl: Ddl, node: Node, source: int, target: int) -> Routine:
     types = tuple(type_name(ddl, item["TypeName"]).oid for item in node.get("objargs", []))
-    own = next((row for row in pgdata.procs_named(strings(node["objname"])[-1]) if row.proargtypes == types), None)
+    schema, name = split_name(ddl, strings(node["objname"]))
+    shipped = pgdata.procs_named(name)
+    if schema in (None, "pg_catalog") and not any(candidates(ddl, schema, name)):
+        shipped += pgdata.newer_procs_named(name)
+    own = next((row for row in shipped if row.proargtypes == types), None)
     routine = find_routine(ddl, node, "OBJECT_FUNCTION") if own is None else carrier(ddl, own.oid)
     assert routine is not None, "a missing function is an error"
     row = row_of(routine)
@@ -103,7 +113,7 @@ async def drop_cast(ddl: Ddl, node: Node) -> str:
     found = ddl.catalog.routines.casts.get((source, target))
     if found is None:
         text = f"cast from type {shown_type(ddl, source)} to type {shown_type(ddl, target)}"
-        if (source, target) in pgdata.casts():
+        if _is_fixed(source, target):
             raise QueryError(f"cannot drop {text} because it is required by the database system", "2BP01")
         if not node.get("missing_ok"):
             raise QueryError(f"{text} does not exist", "42704")

@@ -29,7 +29,7 @@ from shardforge.sql.ddl.namesakes import with_aliases
 from shardforge.sql.ddl.routines.bodies import BodyStatement, source_of, statements_of
 from shardforge.sql.parse import deparse_statement
 from shardforge.sql.parse.statements import parse_query
-from shardforge.sql.pgdata import extension_of
+from shardforge.sql.pgdata import extension_of, is_newer
 from shardforge.sql.stored.printer.selects import VALUES_NAME
 from shardforge.sql.types.registry import extension_type
 
@@ -192,6 +192,8 @@ class NameResolver:
     def _function(self, node: Node) -> list[Node]:
         """The name that a function has now, with its schema."""
         catalog, (_, oid) = self._ddl.catalog, self._uses.functions[id(node)]
+        if is_newer(oid):
+            return [{"String": {"sval": "pg_catalog"}}, node["funcname"][-1]]
         owner, routine = catalog.extensions.owner_of(oid), catalog.routines.get(oid)
         schema_id = owner.schema_id if owner is not None else 0 if routine is None else routine.routine.schema_id
         schema = catalog.schema_by_id(schema_id)

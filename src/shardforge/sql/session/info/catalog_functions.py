@@ -36,7 +36,7 @@ from shardforge.sql.catalog.routines import inputs, row_of, signature
 from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation, Relation
-from shardforge.sql.catalog.typenames import extension_name
+from shardforge.sql.catalog.typenames import extension_name, newer_name
 from shardforge.sql.ddl.routines.bodies import statements_of
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.parse import parse_type_name
@@ -260,14 +260,19 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         row = pgdata.proc_by_oid(oid)
         if row is None:
             return str(oid)
-        unique = len(pgdata.procs_named(row.proname)) == 1
+        unique = len(pgdata.procs_named(row.proname)) == 1 and not pgdata.is_newer(oid)
+        if not pgdata.procs_named(row.proname) and pgdata.newer_procs_named(row.proname) == (row,):
+            return newer_name(row.proname, self.snapshot, self.search_path)
         return quote_identifier(row.proname) if unique else quote_qualified("pg_catalog", row.proname)
 
     def regprocedure_out(self, oid: int) -> str:
         """The function's name with the types of its arguments."""
         own = self.snapshot.routines.get(oid)
         if own is None:
-            return regprocedure_text(oid)
+            name, parenthesis, types = regprocedure_text(oid).partition("(")
+            if pgdata.is_newer(oid):
+                name = newer_name(name, self.snapshot, self.search_path)
+            return name + parenthesis + types
         name = quote_identifier(own.routine.name)
         schema = self.snapshot.schema_by_id(own.routine.schema_id)
         if schema is not None and not self.routine_is_visible(oid):
