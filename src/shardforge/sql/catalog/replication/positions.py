@@ -68,6 +68,11 @@ class Attempts:
     applied_us: int
     """The last `Receiving.applied_us`, or the time at which the worker began."""
     errors: int = 0
+    pause_at: int = 0
+    pause_ends_ns: int = 0
+    """Until then, transactions wait that commit at `pause_at` or later."""
+    paused_before: int = 0
+    """The commit of the last transaction that had to wait. All before it are applied."""
 
 
 encode: Final = msgspec.msgpack.Encoder().encode

@@ -1,6 +1,6 @@
 """The commands of a replication connection. Everything else that it sends is SQL.
 
-Source: PostgreSQL 15, chapter 55.4; src/backend/replication/repl_gram.y.
+Source: PostgreSQL 15, chapter 55.4; src/backend/replication/repl_gram.y. The two commands on subscriptions are ours.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.replication.decoder import Decoder
 from shardforge.sql.session.replication.pgoutput import lsn_of, lsn_text
 from shardforge.sql.session.replication.sender import Sender
+from shardforge.sql.session.subscriptions import pauses
 from shardforge.sql.session.transaction import shared_snapshots
 from shardforge.sql.types import oids
 
@@ -26,7 +27,8 @@ if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
 
 _COMMAND: Final = re.compile(
-    r"\s*(IDENTIFY_SYSTEM|(?:CREATE|DROP|READ|ALTER)_REPLICATION_SLOT|START_REPLICATION|BASE_BACKUP|TIMELINE_HISTORY)\b"
+    r"\s*(IDENTIFY_SYSTEM|(?:CREATE|DROP|READ|ALTER)_REPLICATION_SLOT|START_REPLICATION|BASE_BACKUP|TIMELINE_HISTORY"
+    r"|(?:PAUSE|RESUME)_SUBSCRIPTION)\b"
 )
 _TOKEN: Final = re.compile(r"""'(?:[^']|'')*+'|"(?:[^"]|"")*+"|[\w/$]++|\S""")
 _POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
@@ -115,6 +117,18 @@ async def run(session: Session, text: str) -> Outcome | Sender:
         return Outcome("DROP_REPLICATION_SLOT")
     if words.take("START_REPLICATION"):
         return await _start(session, words)
+    if words.take("PAUSE_SUBSCRIPTION"):
+        name, position = words.value(), words.value()
+        if words.options() or not _POSITION.fullmatch(position):
+            raise _syntax_error()
+        place = await pauses.pause(session, name, lsn_of(position))
+        return Outcome("PAUSE_SUBSCRIPTION", text_columns("place"), [(place,)])
+    if words.take("RESUME_SUBSCRIPTION"):
+        name = words.value()
+        if words.options():
+            raise _syntax_error()
+        await pauses.resume(session, name)
+        return Outcome("RESUME_SUBSCRIPTION")
     raise unsupported(words.value().upper())
 
 

@@ -5,6 +5,7 @@
     workers       the controller runs a worker for each enabled subscription
     first_copy    the rows that the tables had, before their changes
     applier       the stream of changes, and the position that is committed with them
+    pauses        a client holds the stream at a position, for a snapshot that equals one of the source
     targets       the statements that change one table
 
 Invariant: a worker commits rows only together with its new position, in a transaction that has locked the position and

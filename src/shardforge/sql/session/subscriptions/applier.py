@@ -138,6 +138,7 @@ class Applier:
     async def _take(self, message: bytes) -> None:
         kind = message[pgoutput.DATA_HEADER]
         if kind == pgoutput.BEGIN:
+            await self._pause_before(pgoutput.read_begin(message))
             self.transaction, self._inside = pgoutput.read_begin(message), True
             if not self._opened_ns:
                 await self._begin()
@@ -194,6 +195,15 @@ class Applier:
             await truncate(self._session, targets, restart=restart)
 
     # ---- transactions ----------------------------------------------------------------------------
+
+    async def _pause_before(self, commit: int) -> None:
+        """Wait while a client holds this transaction back. Those before it are committed first."""
+        attempts = self._session.instance.attempts[self._subscription.id]
+        while commit >= attempts.pause_at and self._clock.monotonic_ns() < attempts.pause_ends_ns:
+            if self._opened_ns:
+                await self._commit()
+            attempts.paused_before = commit
+            await self._clock.sleep(PAUSE_SECONDS)
 
     async def _lock_position(self) -> positions.Applied:
         self._session.begin_statement("")
