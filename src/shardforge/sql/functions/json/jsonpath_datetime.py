@@ -1,4 +1,4 @@
-"""The jsonpath method .datetime(): dates and times in strings, and how they compare.
+"""Dates and times in jsonpath: the methods that find them in strings, their SQL values, and how they compare.
 
 Source: PostgreSQL 15, src/backend/utils/adt/jsonpath_exec.c (executeDateTimeMethod, compareDatetime).
 """
@@ -6,7 +6,9 @@ Source: PostgreSQL 15, src/backend/utils/adt/jsonpath_exec.c (executeDateTimeMet
 from __future__ import annotations
 
 import re
-from typing import Final
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
@@ -14,7 +16,10 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import zone_of
 from shardforge.sql.functions.datetime.parse import Reading
 from shardforge.sql.functions.datetime.template import NodeKind, parse_template
-from shardforge.sql.functions.datetime.zone import time_timetz
+from shardforge.sql.functions.datetime.zone import time_timetz, timestamptz_timestamp
+from shardforge.sql.functions.json.build import plain_text
+from shardforge.sql.types import oids
+from shardforge.sql.types.base import STORED_TEXT, TypeSettings
 from shardforge.sql.types.datetime.calendar import (
     USECS_PER_DAY,
     USECS_PER_SECOND,
@@ -24,6 +29,8 @@ from shardforge.sql.types.datetime.calendar import (
     month_days,
 )
 from shardforge.sql.types.datetime.text import apply_precision
+from shardforge.sql.types.registry import output_function
+from shardforge.sql.types.values import JsonTree, TimeTz
 
 _DATE: Final = r"\s*\+?(?P<year>\d+)-(?P<month>\d+)-(?P<day>\d+)"
 _TIME: Final = (
@@ -45,6 +52,22 @@ _QUOTED: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _OF_TIMES: Final = frozenset("A.M. P.M. AM PM HH HH12 HH24 MI SS MS US SSSS SSSSS FF1 FF2 FF3 FF4 FF5 FF6".split())
 _OF_ZONES: Final = frozenset({"TZH", "TZM"})
 _OF_DAY: Final = ("time", "timetz")
+KINDS: Final = {
+    oids.DATE: "date",
+    oids.TIME: "time",
+    oids.TIMETZ: "timetz",
+    oids.TIMESTAMP: "timestamp",
+    oids.TIMESTAMPTZ: "timestamptz",
+}
+_OIDS: Final = {kind: oid for oid, kind in KINDS.items()}
+METHOD_KINDS: Final = {kind.replace("tz", "_tz"): kind for kind in _OIDS}
+"""The methods that give one kind, whichever the string has."""
+_SOURCES: Final = {
+    **dict.fromkeys(("date", "timestamp", "timestamptz"), ("date", "timestamp", "timestamptz")),
+    "time": (*_OF_DAY, "timestamp", "timestamptz"),
+    "timetz": (*_OF_DAY, "timestamptz"),
+}
+"""The kinds from which each can be made."""
 
 
 class Moment(str):
@@ -59,19 +82,77 @@ class Moment(str):
         """The name that .type() returns."""
         return _NAMES[self.kind]
 
+    def sql_text(self, settings: TypeSettings) -> str:
+        """The text that a value of its SQL type has."""
+        write = output_function(_OIDS[self.kind], settings)
+        if self.kind == "timetz":
+            return write(TimeTz(self.micros, -self.east))
+        return write(
+            self.micros // USECS_PER_DAY if self.kind == "date" else self.micros - self.east * USECS_PER_SECOND
+        )
 
-def moment(text: str) -> Moment:
+
+def without_moment(item: JsonTree) -> JsonTree:
+    """An item as a document holds it, where a date or time is only a string."""
+    return str(item) if isinstance(item, Moment) else item
+
+
+def moment_of(oid: int, value: Any) -> Moment:
+    """An SQL value of one of `KINDS` as an item."""
+    if oid == oids.TIMETZ:
+        micros, west = value
+        return _moment(micros, -west, dated=False, timed=True)
+    made = Moment(plain_text(oid)(STORED_TEXT, value))
+    made.kind, made.micros, made.east = KINDS[oid], value * USECS_PER_DAY if oid == oids.DATE else value, 0
+    return made
+
+
+def moment(text: str, method: str = "datetime") -> Moment:
     """The date or time in a string. Raises: 22031."""
     for form in _FORMATS:
         found = form.fullmatch(text)
         made = None if found is None else _made(found.groupdict())
         if made is not None:
             return made
-    raise QueryError(
-        f'datetime format is not recognized: "{text}"',
-        "22031",
-        hint="Use a datetime template argument to specify the input data format.",
+    raise _unrecognized(text, method)
+
+
+def _unrecognized(text: str, method: str) -> QueryError:
+    hint = "Use a datetime template argument to specify the input data format." if method == "datetime" else ""
+    return QueryError(f'{method} format is not recognized: "{text}"', "22031", hint=hint)
+
+
+def _needs_zone(source: str, target: str) -> QueryError:
+    return QueryError(
+        f"cannot convert value from {source} to {target} without time zone usage",
+        "0A000",
+        hint="Use *_tz() function for time zone support.",
     )
+
+
+def converted(text: str, method: str, precision: Sequence[Decimal], context: EvalContext | None) -> Moment:
+    """The result of one of `METHOD_KINDS`. Raises: 22031, and 0A000 if a needed zone is missing."""
+    if precision and precision[0] >= 2**31:
+        message = f"time precision of jsonpath item method .{method}() is out of range for type integer"
+        raise QueryError(message, "22031")
+    found, kind = moment(text, method), METHOD_KINDS[method]
+    if found.kind not in _SOURCES[kind]:
+        raise _unrecognized(text, method)
+    micros, east, zoned = found.micros, found.east, kind.endswith("tz")
+    if found.kind != kind and (zoned or found.kind.endswith("tz")):
+        if context is None:
+            raise _needs_zone(found.kind, kind)
+        utc = _moved(found, context)[0]
+        if found.kind == "timestamptz":
+            micros = timestamptz_timestamp(context, utc)
+        east = (micros - utc) // USECS_PER_SECOND
+    if kind == "date":
+        micros -= micros % USECS_PER_DAY
+    elif kind in _OF_DAY:
+        micros %= USECS_PER_DAY
+    if precision:
+        micros = apply_precision(min(int(precision[0]), 6), micros)
+    return _moment(micros, east if zoned else None, dated=kind not in _OF_DAY, timed=kind != "date")
 
 
 def _made(parts: dict[str, str | None]) -> Moment | None:
@@ -103,11 +184,17 @@ def _moment(micros: int, east: int | None, *, dated: bool, timed: bool) -> Momen
         seconds, fraction = divmod(of_day, USECS_PER_SECOND)
         clock = f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
         zone = "" if east is None else f"{'-' if east < 0 else '+'}{abs(east) // 3600:02}:{abs(east) // 60 % 60:02}"
+        zone += f":{abs(east) % 60:02}" if east is not None and east % 60 else ""
         texts.append(clock + f".{fraction:06}".rstrip("0").rstrip(".") + zone)
     made = Moment("T".join(texts) + " BC" * (year <= 0))
     made.kind = (("timestamp" if timed else "date") if dated else "time") + "tz" * (east is not None)
     made.micros, made.east = micros, east or 0
     return made
+
+
+def has_zone(template: str) -> bool:
+    """Whether the times that a template reads have a zone."""
+    return any(node.kind is NodeKind.FIELD and node.name in _OF_ZONES for node in each(parse_template(template)))
 
 
 def moment_by_template(text: str, template: str) -> Moment:
@@ -137,11 +224,7 @@ def order_of(left: Moment, right: Moment, context: EvalContext | None) -> int | 
     if left.kind.endswith("tz") != right.kind.endswith("tz"):
         plain, zoned = (right, left) if left.kind.endswith("tz") else (left, right)
         if context is None:
-            raise QueryError(
-                f"cannot convert value from {plain.kind} to {zoned.kind} without time zone usage",
-                "0A000",
-                hint="Use *_tz() function for time zone support.",
-            )
+            raise _needs_zone(plain.kind, zoned.kind)
     first, second = _moved(left, context), _moved(right, context)
     return (first > second) - (first < second)
 

@@ -16,12 +16,20 @@ from itertools import chain
 from operator import eq, ge, gt, le, lt, ne
 from typing import Any, TypeGuard
 
-from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.errors import QueryError, abridged
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json.binary import type_name
 from shardforge.sql.functions.json.binary_places import place_of
-from shardforge.sql.functions.json.jsonpath_datetime import Moment, moment, moment_by_template, order_of
+from shardforge.sql.functions.json.jsonpath_datetime import (
+    Moment,
+    converted,
+    moment,
+    moment_by_template,
+    order_of,
+    without_moment,
+)
+from shardforge.sql.functions.json.jsonpath_methods import CONVERSIONS, NON_NUMERIC
 from shardforge.sql.functions.numbers.numeric import (
     numeric_abs,
     numeric_add,
@@ -59,7 +67,6 @@ _LITERALS = {"true": True, "false": False, "null": None}
 _MEMBER = "2203A"
 _ARRAY = "22039"
 _SUBSCRIPT = "22033"
-_NON_NUMERIC = "22036"
 _SINGLETON = "22038"
 _OBJECT = "2203C"
 _NUMBER = "2203B"
@@ -95,7 +102,7 @@ class Evaluator:
 
     def run(self) -> Iterator[JsonTree]:
         """The sequence the path selects, as far as it gets before an error."""
-        return (str(item) if isinstance(item, Moment) else item for item in self.stream(self.path.root))
+        return map(without_moment, self.stream(self.path.root))
 
     def any_item(self, node: PathNode) -> bool:
         """Whether an expression selects anything; lax mode looks no further than the first item."""
@@ -242,7 +249,7 @@ class Evaluator:
     def expects_elements(self, step: PathNode) -> bool:
         """Whether lax mode gives this step an array's elements in its place."""
         if step.kind == "method":
-            assert isinstance(step.value, tuple), "a name and its template"
+            assert isinstance(step.value, tuple), "a name and its arguments"
             return step.value[0] not in ("type", "size")
         return step.kind in ("key", ".*", "?")
 
@@ -341,8 +348,8 @@ class Evaluator:
     # Methods ----------------------------------------------------------------------------------
 
     def method(self, step: PathNode, item: JsonTree) -> Iterator[JsonTree]:
-        assert isinstance(step.value, tuple), "a name and its template"
-        name = step.value[0]
+        assert isinstance(step.value, tuple), "a name and its arguments"
+        name, args = step.value
         if name == "type":
             yield item.type if isinstance(item, Moment) else type_name(item)
         elif name == "size":
@@ -353,17 +360,19 @@ class Evaluator:
             if not isinstance(item, Decimal):
                 raise QueryError(
                     f"jsonpath item method .{name}() can only be applied to a numeric value",
-                    _NON_NUMERIC,
+                    NON_NUMERIC,
                 )
             yield _ROUNDING[name](item)
         elif name == "keyvalue":
             yield from self.keyvalue(item)
+        elif name in CONVERSIONS:
+            yield CONVERSIONS[name](name, item, args)
+        elif not _is_string(item):
+            raise QueryError(f"jsonpath item method .{name}() can only be applied to a string", _DATETIME)
         elif name == "datetime":
-            if not isinstance(item, str) or isinstance(item, Moment):
-                raise QueryError("jsonpath item method .datetime() can only be applied to a string", _DATETIME)
-            yield moment_by_template(item, step.value[1]) if step.value[1] else moment(item)
+            yield moment_by_template(item, args[0]) if any(args) else moment(item)
         else:
-            raise unsupported(f"jsonpath item method .{name}()")
+            yield converted(item, name, args, self.context)
 
     def keyvalue(self, item: JsonTree) -> Iterator[JsonTree]:
         if not isinstance(item, dict):
@@ -390,13 +399,13 @@ class Evaluator:
             if abs(float(item)) == float("inf"):
                 raise QueryError(
                     "numeric argument of jsonpath item method .double() is out of range for type double precision",
-                    _NON_NUMERIC,
+                    NON_NUMERIC,
                 )
             return item
         if not isinstance(item, str) or isinstance(item, Moment):
             raise QueryError(
                 "jsonpath item method .double() can only be applied to a string or numeric value",
-                _NON_NUMERIC,
+                NON_NUMERIC,
             )
         try:
             value = float(shortened(item)) if "_" not in item else float("nan")
@@ -406,7 +415,7 @@ class Evaluator:
             raise QueryError(
                 "string argument of jsonpath item method .double() is not a valid "
                 "representation of a double precision number",
-                _NON_NUMERIC,
+                NON_NUMERIC,
             )
         return json_number(repr(value).removesuffix(".0"))
 

@@ -1,6 +1,6 @@
 """The SQL/JSON path language: text to a tree of `PathNode`, and back to PostgreSQL's canonical text.
 
-Evaluation is in functions/jsonpath. Every construct of PostgreSQL 15 is read.
+Evaluation is in functions/jsonpath. Every construct of PostgreSQL 15 is read, and the methods of 17.
 Source: PostgreSQL 15, section 9.16.2; SQL:2016 part 2, 9.39.
 """
 
@@ -67,7 +67,10 @@ _PRIORITY = {
 }
 COMPARISONS = frozenset(("==", "!=", "<", ">", "<=", ">="))
 PREDICATES = COMPARISONS | {"||", "&&", "!", "exists", "like_regex", "starts with", "is unknown"}
-METHODS = frozenset(("abs", "size", "type", "floor", "double", "ceiling", "keyvalue", "datetime"))
+_WITH_PRECISION = frozenset(("time", "time_tz", "timestamp", "timestamp_tz"))
+METHODS = _WITH_PRECISION.union(
+    "abs bigint boolean ceiling date datetime decimal double floor integer keyvalue number size string type".split()
+)
 _KEYWORDS = METHODS | {
     "is",
     "to",
@@ -419,12 +422,27 @@ class _Parser:
 
     def method(self, name: str) -> PathNode:
         self.expect("(")
-        template = None
+        args: tuple[str | Decimal, ...] = ()
         if name == "datetime" and self.tokens[self.at][0] == "string":
-            template = self.take()[1]
+            args = (self.take()[1],)
+        elif name in _WITH_PRECISION and not self.is_op(")"):
+            args = (self.integer(),)
+        elif name == "decimal" and not self.is_op(")"):
+            args = self.precision_and_scale()
         self.expect(")")
         self.has_keyvalue |= name == "keyvalue"
-        return PathNode("method", value=(name, template))
+        return PathNode("method", value=(name, args))
+
+    def precision_and_scale(self) -> tuple[Decimal, ...]:
+        numbers: list[Decimal] = []
+        while not numbers or self.accept(","):
+            is_negative = self.is_op("+", "-") and self.take()[1] == "-"
+            number = self.integer()
+            numbers.append(number.copy_negate() if is_negative and number else number)
+            if len(numbers) > 2:
+                detail = ".decimal() can only have an optional precision[,scale]."
+                raise QueryError("invalid input syntax for type jsonpath", "42601", detail=detail)
+        return tuple(numbers)
 
     def levels(self) -> tuple[int, int]:
         if not self.accept("{"):
@@ -435,13 +453,14 @@ class _Parser:
         return low, high
 
     def level(self) -> int:
-        if self.accept_word("last"):
-            return LAST_LEVEL
+        return LAST_LEVEL if self.accept_word("last") else int(self.integer())
+
+    def integer(self) -> Decimal:
         kind, value, _ = self.tokens[self.at]
         if kind != "number" or not value.isdigit():
             raise self.fail()
         self.at += 1
-        return int(value)
+        return _number(value)
 
     def subscripts(self) -> PathNode:
         if self.accept("*"):
@@ -533,9 +552,9 @@ def _format_step(step: PathNode) -> str:
     if step.kind == "?":
         return f"?({_format(step.parts[0], brackets=False)})"
     if step.kind == "method":
-        assert isinstance(step.value, tuple), "a name and its template"
-        name, template = step.value
-        return f".{name}({quote(template) if template is not None else ''})"
+        assert isinstance(step.value, tuple), "a name and its arguments"
+        name, args = step.value
+        return f".{name}({','.join(quote(arg) if isinstance(arg, str) else str(arg) for arg in args)})"
     if step.kind == "[]":
         texts = frozen(" to ".join(_format(p, brackets=False) for p in r.parts) for r in step.parts)
         return sliced.enclosed("[", texts, ",", "]")
