@@ -20,13 +20,27 @@ from shardforge.sql.bind.expressions import (
     subqueries,
     xml,
 )
+from shardforge.sql.bind.sqljson import constructors, queries
 from shardforge.sql.bind.statements import bind_scalar, bind_statement, bind_value
 from shardforge.sql.bind.tables import bind_default, bind_table_expression
 from shardforge.sql.bind.typenames import resolve_type_name
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
-_REGISTERED = (aggregates, arrays, calls, columns, conditionals, current_of, literals, operators, subqueries, xml)
+_REGISTERED = (
+    aggregates,
+    arrays,
+    calls,
+    columns,
+    conditionals,
+    constructors,
+    current_of,
+    literals,
+    operators,
+    queries,
+    subqueries,
+    xml,
+)
 """Modules that register what they bind when they are imported."""
 
 __all__ = [

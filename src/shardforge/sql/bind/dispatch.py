@@ -55,6 +55,13 @@ def bind_in(scope: Scope, node: Node, clause: str) -> Expression:
         scope.clause = before
 
 
+def bind_instead(scope: Scope, node: Node, meant: Node) -> Expression:
+    """Bind the expression that a node stands for. Definitions print that one in its place."""
+    if scope.shared.env.meanings is not None:
+        scope.shared.env.meanings.replacements[id(node)] = meant
+    return bind(scope, meant)
+
+
 _SHOWN = {"CurrentOfExpr": "WHERE CURRENT OF"}
 
 

@@ -49,6 +49,8 @@ class NameUses:
     """The collation's reference, for each CollateClause that names a user-defined one."""
     row_functions: dict[int, tuple[Any, list[Any]]] = field(default_factory=dict)
     """The tables whose rows the functions of a RangeFunction return."""
+    spellings: dict[int, tuple[Any, Any]] = field(default_factory=dict)
+    """For a call that may be SQL/JSON or a function of the user's, the node that can only be the one meant."""
     own_aliases: set[str] = field(default_factory=set)
     """Aliases in the tree that its author did not write."""
     natural: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from shardforge.sql.bind.expressions.resolution import FunctionCandidate
     from shardforge.sql.bind.query.from_items import RangeItem
-    from shardforge.sql.bind.scope import Fields, RangeColumn, Visible
+    from shardforge.sql.bind.scope import Fields, Node, RangeColumn, Visible
     from shardforge.sql.bind.tree import ColumnId, Expression
 
 
@@ -36,6 +36,8 @@ class Meanings:
     """The columns that the `*` of a ColumnRef stands for."""
     functions: dict[int, FunctionCandidate] = field(default_factory=dict)
     """The function of each FuncCall, unless it is a cast or selects a field."""
+    replacements: dict[int, Node] = field(default_factory=dict)
+    """The expression node that was bound instead of a node."""
     items: dict[int, RangeItem] = field(default_factory=dict)
     """The item of each node in FROM."""
     shapes: dict[ColumnId, Fields] = field(default_factory=dict)

@@ -72,7 +72,14 @@ def _choose(node: Node) -> tuple[str | None, int]:
         if kind == "XmlExpr":
             found = inner["op"].removeprefix("IS_").lower()
             return (found, 2) if found.startswith("xml") else (None, 0)
+        if kind == "JsonFuncExpr":
+            return inner["op"].removesuffix("_OP").lower(), 2
         fixed = {
+            "JsonObjectConstructor": "json_object",
+            "JsonArrayConstructor": "json_array",
+            "JsonArrayQueryConstructor": "json_array",
+            "JsonObjectAgg": "json_objectagg",
+            "JsonArrayAgg": "json_arrayagg",
             "XmlSerialize": "xmlserialize",
             "GroupingFunc": "grouping",
             "A_ArrayExpr": "array",

@@ -14,6 +14,7 @@ from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression, Relation
 from shardforge.sql.bind.tree.node import KeepsFacts, KeepsNodes
+from shardforge.sql.bind.tree.sqljson import JSON_PARTS
 
 T = TypeVar("T")
 
@@ -22,6 +23,7 @@ EXPRESSIONS: tuple[type, ...] = (
     tree.AggregateCall,
     tree.WindowCall,
     tree.SortKey,
+    *JSON_PARTS,
 )
 
 

@@ -21,6 +21,7 @@ from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_boolean, co
 from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Scope, Shared
+from shardforge.sql.bind.sqljson.mutability import is_mutable
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.ddl.context import Ddl, Node
@@ -225,7 +226,7 @@ def _planned(ddl: Ddl, expression: tree.Expression, inside: frozenset[int] = fro
 
 def _require_immutable(expression: tree.Expression, message: str) -> None:
     for part in walk.nodes(expression):
-        if isinstance(part, tree.Call) and part.volatile != "i" and not _inlined(part):
+        if is_mutable(part) or (isinstance(part, tree.Call) and part.volatile != "i" and not _inlined(part)):
             raise QueryError(message, "42P17")
         if isinstance(part, tree.IoCast) and not _text_is_immutable(part.arg.type, part.type):
             raise QueryError(message, "42P17")

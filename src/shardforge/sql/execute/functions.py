@@ -11,11 +11,13 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.expressions.rows import output_fields
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.bind.tree.sqljson import JsonTable
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Pace, Staged
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.expressions.calls import implementation_for
+from shardforge.sql.execute.expressions.sqljson import json_table
 from shardforge.sql.execute.listed_rows import listed_rows
 from shardforge.sql.execute.operators import Operator, goal_of_left
 from shardforge.sql.functions.contrib.tablefunc import table_reader
@@ -116,6 +118,8 @@ class _FunctionRows(Staged):
 def _source(function: Expression) -> SetFunction:
     if isinstance(function, tree.ListedRows):
         return listed_rows(function)
+    if isinstance(function, JsonTable):
+        return json_table(function)
     if isinstance(function, tree.Param) and function.type == oids.RECORD_ARRAY:
         return _given_rows(function.index)
     if isinstance(function, tree.Call) and function.columns:

@@ -129,9 +129,9 @@ def _boolean(inner: Node) -> None:
     inner["args"] = [_above(item, level) for item in inner["args"]]
 
 
-def _argument(level: int) -> Any:
+def _argument(level: int, field: str = "arg") -> Any:
     def change(inner: Node) -> None:
-        inner["arg"] = _above(inner["arg"], level)
+        inner[field] = _above(inner[field], level)
 
     return change
 
@@ -172,7 +172,7 @@ _OPERANDS: Final = {
     "BoolExpr": _boolean,
     "NullTest": _argument(_IS),
     "BooleanTest": _argument(_IS),
-    "JsonIsPredicate": _argument(_IS),
+    "JsonIsPredicate": _argument(_IS, "expr"),
     "CollateClause": _argument(_COLLATE - 1),
     "TypeCast": _cast,
     "SubLink": _subquery,

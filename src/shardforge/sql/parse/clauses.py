@@ -44,7 +44,9 @@ _WORDS: Final = {
     "ColumnDef.fdwoptions": "OPTIONS of a column",
     "ColumnDef.storage_name": "STORAGE of a column",
     "DefElem.defaction": "ADD, SET or DROP in OPTIONS",
-    "JsonTable": "JSON_TABLE",
+    "JsonParseExpr": "JSON()",
+    "JsonScalarExpr": "JSON_SCALAR",
+    "JsonSerializeExpr": "JSON_SERIALIZE",
     "MergeStmt.returningClause": "MERGE ... RETURNING",
     "MergeSupportFunc": "MERGE_ACTION",
     "MergeWhenClause.matchKind": "WHEN NOT MATCHED BY SOURCE",
@@ -111,5 +113,5 @@ def checked(statement: Statement) -> Statement:
 
 
 def _refusal(what: str, node: Node, statement: Statement) -> QueryError:
-    words = _WORDS.get(what, "SQL/JSON" if what.startswith("Json") else f"the clause that the parser calls {what}")
+    words = _WORDS.get(what, f"the clause that the parser calls {what}")
     return unsupported(words, position=char_position(statement.text, node.get("location", -1)))

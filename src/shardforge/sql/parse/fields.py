@@ -65,6 +65,34 @@ _EXPRESSIONS: Final = {
     "XmlSerialize": f"expr typeName:TypeName {_XML_OPTION}",
 }
 
+_JSON_RESULT: Final = (
+    "on_empty:JsonBehavior on_error:JsonBehavior wrapper=JSW_(UNSPEC|NONE|CONDITIONAL|UNCONDITIONAL)"
+    " quotes=JS_QUOTES_(UNSPEC|KEEP|OMIT)"
+)
+_JSON: Final = {
+    "JsonAggConstructor": "output:JsonOutput agg_filter agg_order over:WindowDef",
+    "JsonArgument": "val:JsonValueExpr name",
+    "JsonArrayAgg": "constructor:JsonAggConstructor arg:JsonValueExpr absent_on_null",
+    "JsonArrayConstructor": "exprs output:JsonOutput absent_on_null",
+    "JsonArrayQueryConstructor": "query output:JsonOutput format:JsonFormat",
+    "JsonBehavior": "expr btype=JSON_BEHAVIOR_(NULL|ERROR|TRUE|FALSE|UNKNOWN|EMPTY_ARRAY|EMPTY_OBJECT|DEFAULT)",
+    "JsonFormat": "format_type=JS_FORMAT_(DEFAULT|JSON) encoding=JS_ENC_(DEFAULT|UTF8|UTF16|UTF32)",
+    "JsonFuncExpr": f"context_item:JsonValueExpr pathspec passing output:JsonOutput {_JSON_RESULT}"
+    " op=JSON_(EXISTS_OP|QUERY_OP|VALUE_OP)",
+    "JsonIsPredicate": "expr unique_keys item_type=JS_TYPE_(ANY|OBJECT|ARRAY|SCALAR)",
+    "JsonKeyValue": "key value:JsonValueExpr",
+    "JsonObjectAgg": "constructor:JsonAggConstructor arg:JsonKeyValue absent_on_null unique",
+    "JsonObjectConstructor": "exprs output:JsonOutput absent_on_null unique",
+    "JsonOutput": "typeName:TypeName returning:JsonReturning",
+    "JsonReturning": "format:JsonFormat",
+    "JsonTable": "context_item:JsonValueExpr pathspec:JsonTablePathSpec passing columns on_error:JsonBehavior"
+    " alias:Alias",
+    "JsonTableColumn": f"name typeName:TypeName pathspec:JsonTablePathSpec format:JsonFormat columns {_JSON_RESULT}"
+    " coltype=JTC_(FOR_ORDINALITY|REGULAR|EXISTS|FORMATTED|NESTED)",
+    "JsonTablePathSpec": "string name",
+    "JsonValueExpr": "raw_expr format:JsonFormat",
+}
+
 _QUERIES: Final = {
     "Alias": "aliasname colnames",
     "CTECycleClause": "cycle_col_list cycle_mark_column cycle_mark_value cycle_mark_default cycle_path_column",
@@ -240,7 +268,7 @@ _COMMANDS: Final = {
     "VariableShowStmt": "name relation:RangeVar",
 }
 
-READ: Final = _EXPRESSIONS | _QUERIES | _CONSTRAINTS | _RELATIONS | _OTHER_OBJECTS | _PRIVILEGES | _COMMANDS
+READ: Final = _EXPRESSIONS | _JSON | _QUERIES | _CONSTRAINTS | _RELATIONS | _OTHER_OBJECTS | _PRIVILEGES | _COMMANDS
 
 IMPLIED: Final = {
     "ATAlterConstraint": "alterDeferrability is_enforced",
@@ -255,6 +283,10 @@ IMPLIED: Final = {
     "DeallocateStmt": "isall",
     "DefElem": "defaction=DEFELEM_(UNSPEC)",
     "FuncCall": "funcformat=COERCE_(EXPLICIT_CALL|SQL_SYNTAX)",
+    "JsonArrayQueryConstructor": "absent_on_null",
+    "JsonIsPredicate": "format:JsonFormat",
+    "JsonTable": "lateral",
+    "JsonTablePathSpec": "name_location",
     "NamedArgExpr": "argnumber",
     "PublicationObjSpec": "pubobjtype=PUBLICATIONOBJ_(TABLE|TABLES_IN_SCHEMA|TABLES_IN_CUR_SCHEMA)",
     "RangeFunction": "lateral is_rowsfrom",

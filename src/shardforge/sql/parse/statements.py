@@ -21,6 +21,7 @@ from shardforge.scheduler.yielding import free_tree_later, on_thread, yield_poin
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import Marked, is_long_change, marked
 from shardforge.sql.parse.long_values import LongValues
+from shardforge.sql.parse.newer_keywords import parsed_with_names
 from shardforge.sql.types.json import windows
 from shardforge.sql.types.json.long_trees import LongList
 
@@ -36,6 +37,8 @@ _GRAMMAR_ERRORS = {
     "a column list with SET ": "0A000",
     "constraints cannot be altered to be NOT VALID": "0A000",
     "column number must be in range": "22023",
+    "only string constants are supported in JSON_TABLE": "0A000",
+    "unrecognized JSON encoding": "22023",
     "unrecognized partitioning strategy": "22023",
 }
 """The errors that are no syntax errors, by how their messages begin."""
@@ -128,10 +131,16 @@ def char_position(text: str, location: int) -> int:
     return len(text.encode("utf-8")[:location].decode("utf-8", "ignore")) + 1
 
 
+def _parsed(encoded: bytes) -> bytes | SyntaxFailure:
+    return on_thread(parse_json, encoded) if len(encoded) > LONG_TEXT else parse_json(encoded)
+
+
 def _tree(text: str, encoded: bytes) -> Sequence[_Found]:
     if b"\0" in encoded:
         raise QueryError('invalid byte sequence for encoding "UTF8": 0x00', "22021")
-    result = on_thread(parse_json, encoded) if len(encoded) > LONG_TEXT else parse_json(encoded)
+    result = _parsed(encoded)
+    if isinstance(result, SyntaxFailure):
+        result = parsed_with_names(text, result, _parsed)
     if isinstance(result, SyntaxFailure):
         hint = (
             _AS_OF_HINT
@@ -230,7 +239,7 @@ def value_lists(values: LongValues) -> list[Node]:
 
 def _show_shards(text: str, table: str) -> Statement:
     """SHOW SHARDS FROM TABLE, which PostgreSQL's grammar does not know: what follows FROM is one table's query."""
-    query = _node(_tree(text, table.encode("utf-8", "surrogatepass"))[0])
+    query = _node(_tree(table, table.encode("utf-8", "surrogatepass"))[0])
     relation = query["SelectStmt"]["fromClause"][0]["RangeVar"]
     return Statement({"VariableShowStmt": {"name": "shards", "relation": relation}}, text)
 

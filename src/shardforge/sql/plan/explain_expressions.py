@@ -10,10 +10,12 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.paths.prefixes import PrefixBound
 from shardforge.sql.plan.paths.shapes import Edge
+from shardforge.sql.stored.json_syntax import JsonSyntax
 from shardforge.sql.stored.ruleutils import constant_text
 from shardforge.sql.types.oids import REGCONFIG, REGDICTIONARY
 from shardforge.sql.types.registry import format_type
@@ -82,6 +84,8 @@ class Namer:
                 return f"({self.of(left)} IS {'NOT ' if negated else ''}DISTINCT FROM {self.of(right)})"
             case PrefixBound(arg=arg):
                 return f"prefix({self.of(arg)})"
+            case _ if isinstance(expression, JsonExpression):
+                return JsonSyntax(self.of, lambda oid, typmod, _domain: format_type(oid, typmod)).text(expression)
             case tree.Case():
                 return "CASE ... END"
         return f"<{type(expression).__name__}>"

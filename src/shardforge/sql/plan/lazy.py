@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree.sqljson import JsonBehavior, JsonVariable
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.types import oids
 
@@ -82,6 +83,8 @@ def _parts(value: Any) -> Iterator[tuple[Any, Guards]]:
             for arg in args:
                 yield arg, undecided
                 undecided = (*undecided, _goes_on(value, arg))[-_GUARDS_MAX:]
+        case JsonBehavior(value=arg) | JsonVariable(arg=arg):
+            yield arg, (UNTOLD,)
         case tree.RowCompare(left=left, right=right):
             yield from (((left[0], right[0]), ()), ((left[1:], right[1:]), (UNTOLD,)))
         case tree.Call(proc=proc, strict=False, args=args) if proc >= FIRST_USER_OID:

@@ -31,7 +31,16 @@ SAMPLES = [
     if line and not line.startswith("--")
 ]
 DECLARED = {(name, re.split("[:=]", entry)[0]) for name, entries in READ.items() for entry in entries.split()}
-DEFAULTS = {"p", "DROP_RESTRICT", "OBJECT_ACCESS_METHOD", "ONCOMMIT_NOOP", "OVERRIDING_NOT_SET", "ACL_TARGET_DEFAULTS"}
+DEFAULTS = {
+    "p",
+    "JS_FORMAT_DEFAULT",
+    "JS_ENC_DEFAULT",
+    "DROP_RESTRICT",
+    "OBJECT_ACCESS_METHOD",
+    "ONCOMMIT_NOOP",
+    "OVERRIDING_NOT_SET",
+    "ACL_TARGET_DEFAULTS",
+}
 """What the parser puts into an enum of which the statement says nothing."""
 MESSAGES = pg_query_pb2.DESCRIPTOR.message_types_by_name
 

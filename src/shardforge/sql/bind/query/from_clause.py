@@ -34,6 +34,7 @@ from shardforge.sql.bind.query.from_items import (
 from shardforge.sql.bind.query.sampling import sample
 from shardforge.sql.bind.row_security import visible_rows
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.sqljson.table import bind_json_table
 from shardforge.sql.bind.tree import (
     BoolOp,
     Coalesce,
@@ -128,8 +129,8 @@ def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
             item = _bind_subselect(scope, inner)
             unqualified = not inner.get("qualified")  # the rows of a rule are no part of `*`
             return item, [Visible(item.alias, item.columns, item, item.alias is not None, unqualified)]
-        if kind == "RangeFunction":
-            item = bind_range_function(scope, inner)
+        if kind in ("RangeFunction", "JsonTable"):
+            item = bind_json_table(scope, inner) if kind == "JsonTable" else bind_range_function(scope, inner)
             rename_columns(scope, item, inner.get("alias"))
             return item, [Visible(item.alias, item.columns, item)]
         if kind == "JoinExpr":

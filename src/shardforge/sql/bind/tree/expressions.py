@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NewType, TypeAlias
 
 from shardforge.sql.bind.tree.node import KeepsFacts, tree_node
+from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.catalog.descriptors import Table
 
 if TYPE_CHECKING:
@@ -434,6 +435,7 @@ Expression: TypeAlias = (
     | CollationKey
     | RowFact
     | XmlValue
+    | JsonExpression
     | BoolOp
     | NullTest
     | BooleanTest

@@ -22,7 +22,7 @@ from shardforge.sql.stored.expressions import columns_of
 def row_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tuple[int, ...]]:
     """The stored text of a row filter, and the columns that it reads. Raises: 0A000, 42804."""
     for kind, part in _parts(node):
-        if kind == "SubLink":
+        if kind == "SubLink" or kind.startswith("Json"):
             raise _invalid(
                 "Only columns, constants, built-in operators, built-in data types, built-in collations,"
                 " and immutable built-in functions are allowed."

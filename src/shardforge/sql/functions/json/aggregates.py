@@ -1,11 +1,13 @@
-"""json_agg, jsonb_agg, json_object_agg and jsonb_object_agg.
+"""json_agg, jsonb_agg, json_object_agg and jsonb_object_agg, with their variants.
 
+Those called strict leave out NULL values, and those called unique refuse a repeated key.
 A state keeps the context it began with, for the session's settings, and the parts so far.
-Source: PostgreSQL 15, section 9.21.
+Source: PostgreSQL 16, section 9.21.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -13,20 +15,23 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import ROWS
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.json.build import json_writer, jsonb_builder, key_text
+from shardforge.sql.functions.json.build import key_text
+from shardforge.sql.functions.json.constructors import add_unique_key, member_maker, null_key
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.json.codecs import ordered_object, quote
-from shardforge.sql.types.json.long_trees import LongList
+from shardforge.sql.types.json.long_trees import LongList, list_of
 from shardforge.sql.types.values import Jsonb
 
 
 class _State:
-    __slots__ = ("parts", "settings")
+    __slots__ = ("has_rows", "keys", "parts", "settings")
 
     def __init__(self, ctx: EvalContext) -> None:
         self.settings = ctx.settings
         self.parts: list[Any] = []
+        self.has_rows = False
+        self.keys: set[str] | None = None
 
     def add(self, part: Any) -> None:
         if len(self.parts) == ROWS:  # even so few may be documents of some size
@@ -34,70 +39,59 @@ class _State:
         self.parts.append(part)
 
 
-def _null_key(message: str) -> QueryError:
-    return QueryError(message, "22023")
-
-
-@implements_aggregate("json_agg")
-def _json_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImplementation:
-    write = json_writer(arg_types[0])
+def _array(result: int, arg_types: tuple[int, ...], _result_type: int, *, strict: bool) -> AggregateImplementation:
     oid = arg_types[0]
-    spread = types.is_array(oid) or oid == oids.RECORD or types.is_row_type(oid)
+    make = member_maker(oid, result)
+    breaks_lines = result == oids.JSON and (types.is_array(oid) or oid == oids.RECORD or types.is_row_type(oid))
 
     def step(state: _State, value: Any) -> _State:
-        state.add(write(state.settings, value))
+        state.has_rows = True
+        if value is not None or not strict:
+            part = make(state.settings, value)
+            state.add("\n " + part if breaks_lines and value is not None and state.parts else part)
         return state
 
-    def final(state: _State) -> str | None:
-        separator = ", \n " if spread else ", "
-        return sliced.enclosed("[", state.parts, separator, "]") if state.parts else None
+    def final(state: _State) -> str | Jsonb | None:
+        if not state.has_rows:
+            return None
+        if result == oids.JSON:
+            return sliced.enclosed("[", state.parts, ", ", "]")
+        return Jsonb(list_of(iter(state.parts)))  # a window goes on adding to the state
 
     return AggregateImplementation(_State, step, final, strict=False, needs_context=True)
 
 
-@implements_aggregate("jsonb_agg")
-def _jsonb_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImplementation:
-    build = jsonb_builder(arg_types[0])
-
-    def step(state: _State, value: Any) -> _State:
-        state.add(None if value is None else build(state.settings, value))
-        return state
-
-    def final(state: _State) -> Jsonb | None:
-        return Jsonb(state.parts) if state.parts else None
-
-    return AggregateImplementation(_State, step, final, strict=False, needs_context=True)
-
-
-@implements_aggregate("json_object_agg")
-def _json_object_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImplementation:
-    key_type, write = arg_types[0], json_writer(arg_types[1])
+def _object(
+    result: int, arg_types: tuple[int, ...], _result_type: int, *, strict: bool, unique: bool
+) -> AggregateImplementation:
+    key_type, make = arg_types[0], member_maker(arg_types[1], result)
+    is_text = result == oids.JSON
 
     def step(state: _State, key: Any, value: Any) -> _State:
-        if key is None:
-            raise _null_key("field name must not be null")
-        name = quote(key_text(state.settings, key_type, key))
-        state.add(f"{name} : {write(state.settings, value)}")
-        return state
-
-    def final(state: _State) -> str | None:
-        return sliced.enclosed("{ ", state.parts, ", ", " }") if state.parts else None
-
-    return AggregateImplementation(_State, step, final, strict=False, needs_context=True)
-
-
-@implements_aggregate("jsonb_object_agg")
-def _jsonb_object_agg(arg_types: tuple[int, ...], _result_type: int) -> AggregateImplementation:
-    key_type, build = arg_types[0], jsonb_builder(arg_types[1])
-
-    def step(state: _State, key: Any, value: Any) -> _State:
-        if key is None:
-            raise _null_key("field name must not be null")
+        if key is None:  # PostgreSQL 16 has brought the variants, and another error for json
+            raise null_key() if is_text and (strict or unique) else QueryError("field name must not be null", "22023")
+        state.has_rows = True
         name = key_text(state.settings, key_type, key)
-        state.add((name, None if value is None else build(state.settings, value)))
+        if unique:
+            state.keys = state.keys or set()
+            add_unique_key(state.keys, name, result)
+        if value is not None or not strict:
+            part = make(state.settings, value)
+            state.add(f"{quote(name)} : {part}" if is_text else (name, part))
         return state
 
-    def final(state: _State) -> Jsonb | None:
-        return Jsonb(ordered_object(state.parts)) if state.parts else None
+    def final(state: _State) -> str | Jsonb | None:
+        if not state.has_rows:
+            return None
+        return sliced.enclosed("{ ", state.parts, ", ", " }") if is_text else Jsonb(ordered_object(state.parts))
 
     return AggregateImplementation(_State, step, final, strict=False, needs_context=True)
+
+
+for _name, _oid in (("json", oids.JSON), ("jsonb", oids.JSONB)):
+    for _strict in ("", "_strict"):
+        implements_aggregate(f"{_name}_agg{_strict}")(partial(_array, _oid, strict=bool(_strict)))
+        for _unique in ("", "_unique"):
+            implements_aggregate(f"{_name}_object_agg{_unique}{_strict}")(
+                partial(_object, _oid, strict=bool(_strict), unique=bool(_unique))
+            )

@@ -128,7 +128,8 @@ class _Reader:
         return types.apply_typmod(self.column.oid, self.column.typmod, value, False)
 
     def not_an_array(self) -> QueryError:
-        return QueryError("expected JSON array", "22P02", hint=f'See the value of key "{self.column.name}".')
+        hint = f'See the value of key "{self.column.name}".' if self.column.name else ""
+        return QueryError("expected JSON array", "22P02", hint=hint)
 
     def array(self, item: _Item) -> Array:
         if item.kind != "array":
@@ -157,6 +158,12 @@ class _Reader:
                 yield from self.elements(part, level + 1, dims)
             else:
                 yield self.element.read(part)
+
+
+def structured_value(tree: JsonTree, oid: int, typmod: int, settings: TypeSettings) -> Array | Record:
+    """A JSON array as a value of an array type, or an object as one of a composite type. Raises: 22P02, 22023."""
+    reader, item = _Reader(Column("", oid, typmod), settings), _TreeItem(tree)
+    return reader.array(item) if reader.fields is None else _record(item, reader.fields)
 
 
 def _readers(settings: TypeSettings, oid: int) -> list[_Reader]:

@@ -60,7 +60,8 @@ def _call(p: Printer, node: Node) -> Term:
     if node.get("agg_within_group"):
         name, order = quote_identifier(strings(node["funcname"])[-1]), sort_keys(p, node["agg_order"], p.shown)
         return Term(
-            f"{name}({p.listed(node.get('args', []))}) WITHIN GROUP (ORDER BY {order}){_filter(p, node)}", Kind.CALL
+            f"{name}({p.listed(node.get('args', []))}) WITHIN GROUP (ORDER BY {order}){filter_and_window(p, node)}",
+            Kind.CALL,
         )
     found = p.meanings.functions.get(id(node))
     if found is None:
@@ -74,10 +75,7 @@ def _call(p: Printer, node: Node) -> Term:
         # A key that is also an argument is that argument, with its cast.
         given = {p.term(arg).text: p.shown(arg) for arg in node.get("args", []) if "NamedArgExpr" not in arg}
         text += " ORDER BY " + sort_keys(p, node["agg_order"], lambda key: given.get(p.term(key).text) or p.hidden(key))
-    text = f"{name}({text}){_filter(p, node)}"
-    if "over" in node:
-        over = node["over"]
-        text += f" OVER {quote_identifier(over['name']) if 'name' in over else window_text(p, over)}"
+    text = f"{name}({text}){filter_and_window(p, node)}"
     own = p.reader.catalog.routines.get(found.row.oid)
     return Term(text, Kind.CALL, domain=0 if own is None else own.routine.result_domain)
 
@@ -121,8 +119,12 @@ def _cast_or_field(p: Printer, node: Node) -> Term:
     return p.cast(term, source.type, made.type, domain=domain)
 
 
-def _filter(p: Printer, node: Node) -> str:
-    return f" FILTER (WHERE {p.hidden(node['agg_filter']).text})" if "agg_filter" in node else ""
+def filter_and_window(p: Printer, node: Node) -> str:
+    """The FILTER and OVER behind a call."""
+    text = f" FILTER (WHERE {p.hidden(node['agg_filter']).text})" if "agg_filter" in node else ""
+    if (over := node.get("over")) is not None:
+        text += f" OVER {quote_identifier(over['name']) if 'name' in over else window_text(p, over)}"
+    return text
 
 
 def _sql_syntax(p: Printer, row: pgdata.ProcRow, args: Sequence[Node]) -> str | None:

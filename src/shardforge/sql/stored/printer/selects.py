@@ -20,6 +20,7 @@ from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.stored.printer.function_calls import direction, key_text, window_text
 from shardforge.sql.stored.printer.range_names import Entry, Level
 from shardforge.sql.stored.printer.scalars import member_term, members
+from shardforge.sql.stored.printer.sqljson import json_table_text
 from shardforge.sql.stored.printer.state import BREAK, HALF_STEP, STEP, Printer
 from shardforge.sql.stored.printer.terms import Kind, Term
 
@@ -363,6 +364,8 @@ def _item(p: Printer, wrapped: Node) -> str:
     lateral = "LATERAL " if node.get("lateral") else ""
     if kind == "RangeFunction":
         return _functions(p, entry)
+    if kind == "JsonTable":
+        return "LATERAL " * _is_lateral(p, entry) + json_table_text(p, node) + _alias(entry, "json_table")
     if kind == "RangeSubselect":
         return f"{lateral}({query_text(p, node['subquery'])}){_alias(entry, '')}"
     if entry.relation is None:
@@ -457,7 +460,7 @@ def _typed_columns(p: Printer, definitions: Sequence[Node], names: Sequence[str]
 def _is_lateral(p: Printer, entry: Entry) -> bool:
     """Whether functions in FROM are LATERAL, by that word or because they use a column of an item beside them."""
     siblings = {id(other.item) for other in p.ranges.levels[-1].entries}
-    pending: list[object] = [entry.node["functions"]]
+    pending: list[object] = [entry.node]
     while pending:
         part = pending.pop()
         referent = p.meanings.referents.get(id(part))

@@ -106,6 +106,8 @@ class Printer:
         """An expression in its own type."""
         yield_point()
         ((name, inner),) = node.items()
+        if id(inner) in self.meanings.replacements:
+            return self.term(self.meanings.replacements[id(inner)])
         handler = _handlers.get(name)
         if handler is None:
             raise unsupported(f"printing {name}")

@@ -52,7 +52,7 @@ def members_in(text: str) -> list[Any]:
     return [] if len(text) <= AT_ONCE else LongList()
 
 
-_SPACE = re.compile(r"[ \t\n\r]*")
+SPACE = re.compile(r"[ \t\n\r]*")
 _DIGITS = re.compile(r"[0-9]*")
 _WORD = re.compile(r"[A-Za-z0-9_\u0080-\U0010ffff]*")
 _PLAIN = re.compile(r'[^"\\\x00-\x1f]*')
@@ -86,7 +86,7 @@ class _Scanner:
     def advance(self) -> None:
         """Reads the next token into kind, value, start and end; kind "" is the end of the text."""
         text = self.text
-        self.start = at = sliced.run_end(_SPACE, text, self.end)
+        self.start = at = sliced.run_end(SPACE, text, self.end)
         if at >= len(text):
             self.kind, self.end = "", at
             return

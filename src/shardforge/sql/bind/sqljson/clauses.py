@@ -1,0 +1,137 @@
+"""The values that go into SQL/JSON with their FORMAT, and the types that come out by RETURNING."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.dispatch import bind, location_of
+from shardforge.sql.bind.expressions.casts import (
+    ASSIGNMENT,
+    EXPLICIT,
+    call_function,
+    coerce_to_target,
+    resolve_unknown,
+    type_name,
+)
+from shardforge.sql.bind.expressions.coercion import category
+from shardforge.sql.bind.expressions.domains import in_domains
+from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.tree import Const, Expression, IoCast, Placeholder
+from shardforge.sql.bind.tree.sqljson import JsonInput, JsonOutput, JsonVariable
+from shardforge.sql.bind.typenames import WrittenType, written_type
+from shardforge.sql.types import oids
+
+DOCUMENTS: Final = (oids.JSON, oids.JSONB)
+_CONVERT_FROM, _CONVERT_TO = 1714, 1717
+_UTF8: Final = Const("UTF8", oids.NAME)
+
+
+def is_serialized(oid: int) -> bool:
+    """Whether values of a type may hold the text of a document."""
+    return oid == oids.BYTEA or category(oid) == "S"
+
+
+def format_of(scope: Scope, node: Node, oid: int, *, is_input: bool) -> str:
+    """The words of a FORMAT clause on a value of this type; empty where there is none. Raises: 42804, 0A000."""
+    given, encoding = node["format_type"] == "JS_FORMAT_JSON", node["encoding"].removeprefix("JS_ENC_")
+    location = node.get("location")
+    if encoding == "DEFAULT":
+        return "FORMAT JSON" if given else ""
+    if oid != oids.BYTEA and is_input:
+        raise scope.shared.error("JSON ENCODING clause is only allowed for bytea input type", "42804", location)
+    if oid != oids.BYTEA:
+        raise scope.shared.error("cannot set JSON encoding for non-bytea output types", "0A000", location)
+    if encoding != "UTF8":
+        hint = "Only UTF8 JSON encoding is supported."
+        raise scope.shared.error("unsupported JSON encoding", "0A000", location, hint=hint)
+    return "FORMAT JSON ENCODING UTF8"
+
+
+def _cannot_cast(scope: Scope, source: int, target: int, location: int | None) -> QueryError:
+    message = f"cannot cast type {type_name(scope, source)} to {type_name(scope, target)}"
+    return scope.shared.error(message, "42846", location)
+
+
+# ---- values --------------------------------------------------------------------------------------
+
+
+def _with_format(scope: Scope, node: Node) -> tuple[Expression, str]:
+    value = resolve_unknown(scope, bind(scope, node["raw_expr"]), location_of(node["raw_expr"]))
+    return value, format_of(scope, node["format"], value.type, is_input=True)
+
+
+def _as_document(scope: Scope, value: Expression, words: str, target: int) -> Expression | None:
+    """A value as json or jsonb; None where no cast leads there."""
+    if value.type == target:
+        return value
+    source: Expression = Placeholder(value.type)
+    if words and value.type == oids.BYTEA:
+        source = call_function(scope.shared, _CONVERT_FROM, (source, _UTF8))
+    conversion = coerce_to_target(scope, source, target, -1, EXPLICIT)
+    return None if conversion is None else JsonInput(value, conversion, words, target)
+
+
+def bind_member(scope: Scope, node: Node) -> Expression:
+    """A value that becomes a part of an object or an array."""
+    value, words = _with_format(scope, node)
+    if not words or value.type in DOCUMENTS:
+        return value
+    made = _as_document(scope, value, words, oids.JSON) if is_serialized(value.type) else None
+    if made is None:
+        message = "cannot use non-string types with explicit FORMAT JSON clause"
+        raise scope.shared.error(message, "42804", node["format"].get("location"))
+    return made
+
+
+def bind_document(scope: Scope, node: Node) -> Expression:
+    """The jsonb in which a path begins."""
+    value, words = _with_format(scope, node)
+    made = _as_document(scope, value, words, oids.JSONB)
+    if made is None:
+        raise _cannot_cast(scope, value.type, oids.JSONB, location_of(node["raw_expr"]))
+    return made
+
+
+def bind_variables(scope: Scope, node: Node) -> tuple[JsonVariable, ...]:
+    """The PASSING clause of a node. A text is a string, unless FORMAT JSON makes it a document."""
+    variables = []
+    for item in node.get("passing", []):
+        value, words = _with_format(scope, item["JsonArgument"]["val"])
+        if words or not is_serialized(value.type):
+            value = _as_document(scope, value, words, oids.JSONB) or value
+        variables.append(JsonVariable(item["JsonArgument"]["name"], value))
+    return tuple(variables)
+
+
+# ---- RETURNING -----------------------------------------------------------------------------------
+
+
+def returned_type(scope: Scope, name: Node) -> WrittenType:
+    """The type of RETURNING, or of a column of JSON_TABLE. Raises: 0A000, 42704."""
+    found = None if name.get("setof") else written_type(scope.shared, name)
+    if found is None or category(found.oid) in ("P", "X"):
+        kind = "SETOF types" if found is None else "pseudo-types"
+        message = f"returning {kind} is not supported in SQL/JSON functions"
+        raise scope.shared.error(message, "0A000", name.get("location"))
+    return found
+
+
+def returning(scope: Scope, node: Node, default: int) -> tuple[WrittenType, str]:
+    """The type and the FORMAT of a node's RETURNING clause."""
+    output = node.get("output")
+    if output is None:
+        return WrittenType(default, -1), ""
+    target = returned_type(scope, output["typeName"])
+    return target, format_of(scope, output["returning"]["format"], target.oid, is_input=False)
+
+
+def returned(scope: Scope, document: Expression, target: WrittenType, words: str) -> JsonOutput:
+    """A document that has been constructed, as a value of the type of RETURNING. Raises: 42846."""
+    source: Expression = Placeholder(document.type)
+    if target.oid == oids.BYTEA:
+        source = call_function(scope.shared, _CONVERT_TO, (IoCast(source, oids.TEXT), _UTF8))
+    conversion = coerce_to_target(scope, source, target.oid, target.typmod, ASSIGNMENT)
+    if conversion is None:
+        raise _cannot_cast(scope, document.type, target.oid, None)
+    return JsonOutput(document, in_domains(scope.shared, conversion, target.domain), words, *target)

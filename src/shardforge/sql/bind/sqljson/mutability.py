@@ -1,0 +1,79 @@
+"""Whether a piece of SQL/JSON may answer otherwise under other settings. An index cannot hold such a one. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind.expressions.coercion import category
+from shardforge.sql.bind.tree import Const
+from shardforge.sql.bind.tree.sqljson import JsonConstructor, JsonQuery, JsonTest
+from shardforge.sql.functions.json.jsonpath_datetime import KINDS, METHOD_KINDS, has_zone
+from shardforge.sql.types import oids
+from shardforge.sql.types.json.jsonpath import COMPARISONS, PathNode
+from shardforge.sql.types.registry import type_by_oid
+
+_EITHER: Final = frozenset({True, False})
+_NO_MOMENT: Final = frozenset[bool]()
+_BY_SETTINGS: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL, oids.MONEY)
+
+
+def is_mutable(node: Any) -> bool:
+    """Whether a node of a bound tree is such a piece. The nodes below it are not looked at."""
+    match node:
+        case JsonConstructor(args=args):
+            return any(_has_mutable_text(arg.type) for arg in args)
+        case JsonTest(arg=arg):
+            return arg.type == oids.BYTEA
+        case JsonQuery(path=Const(value=None)):
+            return False
+        case JsonQuery(path=Const(value=path), variables=variables):
+            if any(one.arg.type not in KINDS and _has_mutable_text(one.arg.type) for one in variables):
+                return True
+            search = _ZoneSearch({one.name: one.arg.type for one in reversed(variables)})
+            search.zones(path.root, _NO_MOMENT)
+            return search.needs_zone
+    return isinstance(node, JsonQuery)
+
+
+def _has_mutable_text(oid: int) -> bool:
+    """Settings or the catalog decide the text of these types. Arrays, rows and ranges may hold such values."""
+    return oid in _BY_SETTINGS or category(oid) in "ACEPR" or type_by_oid(oid).name.startswith("reg")
+
+
+class _ZoneSearch:
+    """Looks for a step of a path that may use the session's time zone. `variables` has their types."""
+
+    def __init__(self, variables: Mapping[str, int]) -> None:
+        self._variables = variables
+        self.needs_zone = False
+
+    def zones(self, node: PathNode, current: frozenset[bool]) -> frozenset[bool]:
+        """Whether the node's dates and times have a zone: all possible answers. `current` has those of `@`."""
+        yield_point()
+        if node.kind == "@":
+            return current
+        if node.kind == "variable":
+            kind = KINDS.get(self._variables.get(str(node.value), 0))
+            return _NO_MOMENT if kind is None else frozenset({kind.endswith("tz")})
+        if node.kind == "path":
+            found = self.zones(node.parts[0], current)
+            for step in node.parts[1:]:
+                self.zones(step, found if step.kind == "?" else current)
+                found = self._after(step, found)
+            return found
+        operands = [self.zones(part, current) for part in node.parts]
+        if node.kind in COMPARISONS and all(operands) and operands[0] | operands[1] == _EITHER:
+            self.needs_zone = True
+        return _NO_MOMENT
+
+    def _after(self, step: PathNode, before: frozenset[bool]) -> frozenset[bool]:
+        if step.kind != "method":
+            return _NO_MOMENT if step.kind in ("key", ".*") else before
+        assert isinstance(step.value, tuple), "a name and its arguments"
+        name, args = step.value
+        self.needs_zone |= name in METHOD_KINDS
+        if name != "datetime":
+            return _NO_MOMENT
+        return frozenset({has_zone(args[0])}) if args else _EITHER

@@ -1,0 +1,64 @@
+"""Reads the keywords of SQL/JSON as names where the grammar fails at them. PURE.
+
+A program for PostgreSQL 15 may have a function called `json_value`, with any arguments. The parser is that of 18, which
+neither defines nor calls one without quotes. So the keyword at a syntax error is masked, and the text is parsed again.
+The mask is a name of the same length, which keeps all locations.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.parse.libpg_query import SyntaxFailure
+
+_ENDINGS: Final = "array|arrayagg|exists|objectagg|query|table|value"
+KEYWORD: Final = re.compile(f"json_(?:{_ENDINGS})", re.IGNORECASE | re.ASCII)
+_MASK: Final = "json$"
+_MASKED: Final = re.compile(rf'"json\$(?=(?:{_ENDINGS})")'.encode())
+_TOKEN: Final = re.compile(
+    r"""--[^\n]*|/\*.*?\*/|[eE]'(?:[^'\\]++|\\.|'')*'|'[^']*'|"[^"]*"|(\$(?!\d)\w*\$).*?\1|[\w$]+|\S""", re.DOTALL
+)
+_TEXT_MAX: Final = 1_000_000
+_WORK_MAX: Final = 10_000_000
+"""The characters that all attempts together may read, because each mask costs a reading of the whole text."""
+
+
+def parsed_with_names(
+    text: str, failure: SyntaxFailure, parse: Callable[[bytes], bytes | SyntaxFailure]
+) -> bytes | SyntaxFailure:
+    """The tree of a text that has failed, if masks help. Otherwise the failure that lies furthest in the text."""
+    if len(text) > _TEXT_MAX or KEYWORD.search(text) is None or _MASK in text.lower():
+        return failure
+    for _ in range(_WORK_MAX // len(text)):
+        at = _keyword_at(text, failure.position - 1) if failure.message.startswith("syntax error") else None
+        if at is None:
+            break
+        text = text[:at] + _MASK + text[at + len(_MASK) :]
+        result = parse(text.encode(errors="surrogatepass"))
+        if not isinstance(result, SyntaxFailure):
+            return _MASKED.sub(b'"json_', result)
+        if result.position <= failure.position:
+            break
+        failure = result
+    return failure
+
+
+def _keyword_at(text: str, error: int) -> int | None:
+    """The offset of the keyword that stands at an error, right before it, or before the parentheses around it."""
+    calls: list[int | None] = []
+    last = None
+    for token in _TOKEN.finditer(text):
+        yield_point()
+        own = token.start() if KEYWORD.fullmatch(token[0]) else None
+        if token.start() >= error:
+            return next((at for at in (own, last, *calls[-1:]) if at is not None), None)
+        if token[0] == "(":
+            calls.append(last)
+        elif token[0] == ")":
+            del calls[-1:]
+        if not token[0].startswith(("--", "/*")):
+            last = own
+    return last
