@@ -1,0 +1,102 @@
+"""What a server has answered, and how two answers differ."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from os.path import commonprefix
+from typing import Final, TypeAlias
+
+from shardforge.sql import pgdata
+from shardforge.sql.types import oids
+
+Row: TypeAlias = tuple[str | None, ...]
+
+_TOLERANCES: Final = {oids.FLOAT4: 1e-4, oids.FLOAT8: 1e-11}
+"""A sum depends on the order of its terms."""
+_OF_SERVER: Final = frozenset({"oid", "oid[]", "oidvector", "xid", "xid8", "cid", "tid"})
+_TYPE_NAMES: Final = {row.oid: row.display for row in pgdata.types()}
+_SHOWN: Final = 60
+_COLUMNS_SHOWN: Final = 4
+
+
+@dataclass(slots=True)
+class Answer:
+    """The rows of a statement as text, or its error."""
+
+    columns: list[tuple[str, int]] = field(default_factory=list)
+    """The name and the type of each."""
+    rows: list[Row] = field(default_factory=list)
+    is_whole: bool = True
+    seconds: float = 0.0
+    sqlstate: str = ""
+    message: str = ""
+
+    @property
+    def heading(self) -> list[str]:
+        """The columns in words. The types of users and extensions have other oids at each side."""
+        return [f"{name} {_TYPE_NAMES.get(oid, '')}".strip() for name, oid in self.columns]
+
+
+def changed_columns(first: Answer, second: Answer) -> set[int]:
+    """The columns that have other values in a second run."""
+    places = range(min(len(first.columns), len(second.columns)))
+    return {at for at in places if Counter(row[at] for row in first.rows) != Counter(row[at] for row in second.rows)}
+
+
+def difference(there: Answer, here: Answer, *, ordered: bool, ignored: Collection[int] = ()) -> str:
+    """The first difference as a sentence; "" if there is none."""
+    if len(there.columns) != len(here.columns):
+        return f"It has {len(there.columns)} columns at the source, and {len(here.columns)} here."
+    for old_column, new_column in zip(there.heading, here.heading, strict=True):
+        if old_column != new_column:
+            return f'A column is "{old_column}" at the source, and "{new_column}" here.'
+    if len(there.rows) != len(here.rows):
+        return f"The number of rows is {len(there.rows):,} at the source, and {len(here.rows):,} here."
+    tolerances = {
+        at: _TOLERANCES.get(oid, 0.0)
+        for at, (_, oid) in enumerate(there.columns)
+        if at not in ignored and _TYPE_NAMES.get(oid) not in _OF_SERVER
+    }
+    old_rows, new_rows = there.rows, here.rows
+    if not ordered:
+        old_rows, new_rows = _beyond(old_rows, new_rows, tolerances), _beyond(new_rows, old_rows, tolerances)
+    for number, (old, new) in enumerate(zip(old_rows, new_rows, strict=True), 1):
+        if wrong := [at for at, tolerance in tolerances.items() if not _is_same(old[at], new[at], tolerance)]:
+            shown = range(len(old)) if len(old) <= _COLUMNS_SHOWN else sorted({0, *wrong})[:_COLUMNS_SHOWN]
+            which = f"Row {number}" if ordered else "A row"
+            if len(shown) < len(old):
+                which += f" ({', '.join(there.columns[at][0] for at in shown)})"
+            return f"{which} is ({_excerpt(old, new, shown)}) at the source, and ({_excerpt(new, old, shown)}) here."
+    return ""
+
+
+def _beyond(rows: list[Row], others: list[Row], tolerances: dict[int, float]) -> list[Row]:
+    """The rows that the others lack, in an order that rounding hardly changes."""
+
+    def key(row: Row) -> tuple[list[str], list[float]]:
+        exact = [repr(row[at]) for at, tolerance in tolerances.items() if not tolerance]
+        numbers = [row[at] or "-inf" for at, tolerance in tolerances.items() if tolerance]
+        return exact, [float(number.replace("NaN", "inf")) for number in numbers]
+
+    return sorted((Counter(rows) - Counter(others)).elements(), key=key)
+
+
+def _is_same(old: str | None, new: str | None, tolerance: float) -> bool:
+    if old == new or not (tolerance and old and new):
+        return old == new
+    return math.isclose(float(old), float(new), rel_tol=tolerance, abs_tol=1e-12)
+
+
+def _excerpt(row: Row, other: Row, places: Sequence[int]) -> str:
+    """Long values are shown from shortly before their first difference."""
+    texts = []
+    for at in places:
+        value = row[at]
+        if value is not None and len(value) > _SHOWN:
+            start = 0 if value == other[at] else max(len(commonprefix([value, other[at] or ""])) - _SHOWN // 3, 0)
+            value = "..." * bool(start) + value[start : start + _SHOWN] + "..." * (len(value) > start + _SHOWN)
+        texts.append("NULL" if value is None else repr(value))
+    return ", ".join(texts)

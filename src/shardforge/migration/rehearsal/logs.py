@@ -1,0 +1,167 @@
+"""Reads PostgreSQL's log as a stream of entries. Source: PostgreSQL 18, chapter 19.8."""
+
+from __future__ import annotations
+
+import csv
+import gzip
+import json
+import re
+import zlib
+from collections.abc import Callable, Iterable, Iterator
+from io import BufferedIOBase
+from itertools import chain
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from shardforge.errors import QueryError
+
+ENTRY_BYTES_MAX: Final = 4 << 20
+"""A longer entry is left out."""
+_SEVERITY: Final = (
+    r"(?P<severity>LOG|DETAIL|ERROR|FATAL|PANIC|WARNING|NOTICE|INFO|DEBUG|HINT|QUERY|CONTEXT|LOCATION|STATEMENT)"
+    r":  (?:00000: )?"
+)
+_STDERR: Final = re.compile(r"(?!\t)(?P<prefix>.{0,500}?)" + _SEVERITY)
+_TIME: Final = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d(?:\.\d+)? [\w+-]+?"
+_CSV: Final = re.compile(_TIME + r',(?:"[^"]*")*,(?:"[^"]*")*,\d+,(?:"[^"]*")?,[0-9a-f]+\.[0-9a-f]+,\d+,')
+_ESCAPES: Final = {
+    **dict.fromkeys("mts", _TIME),
+    **dict.fromkeys("plx", r"\d+"),
+    "c": r"[0-9a-f]+\.[0-9a-f]+",
+    "e": r"\w{5}",
+    "n": r"\d+\.\d{3}",
+    "r": r"(?:\S*?\(\d+\)|\[local\]|)",
+    "%": "%",
+}
+_USUAL_FIELDS: Final = tuple(
+    re.compile(pattern)
+    for pattern in (
+        r"\[(?P<p>\d+)(?:-\d+)?\]",
+        r"(?P<u>[\w.-]+)@(?P<d>[\w.-]+)",
+        r"\buser=(?P<u>[^\s,]+)",
+        r"\b(?:db|database)=(?P<d>[^\s,]+)",
+    )
+)
+"""They find the fields of a log that was written with another prefix than the source has now."""
+_CSV_FIELDS: Final = (5, 1, 2, 22, 11, 13, 14)
+_JSON_FIELDS: Final = ("session_id", "user", "dbname", "application_name", "error_severity", "message", "detail")
+
+
+class Entry(NamedTuple):
+    """One message. A field that the log does not tell is empty."""
+
+    session: str
+    user: str
+    database: str
+    application: str
+    severity: str
+    message: str
+    detail: str = ""
+
+
+class LogReader:
+    """Reads the files of one server, and counts the entries that are damaged or too long."""
+
+    def __init__(self, line_prefix: str, encoding: str = "utf-8") -> None:
+        self.unreadable = 0
+        self._prefix = _pattern_of(line_prefix)
+        self._encoding = encoding
+
+    def entries(self, path: Path, advance: Callable[[int], None]) -> Iterator[Entry]:
+        """`advance` is told how many bytes of the file are read. Raises: 58030."""
+        try:
+            with path.open("rb") as file:
+                packed, seekable = file.peek(2).startswith(b"\x1f\x8b"), file.seekable()
+                for count, entry in enumerate(self._entries(gzip.GzipFile(fileobj=file) if packed else file)):
+                    if seekable and not count % 1000:
+                        advance(file.tell())
+                    yield entry
+        except (OSError, zlib.error) as error:
+            raise QueryError(f'could not read "{path}": {error}', "58030") from None
+
+    def _entries(self, file: BufferedIOBase) -> Iterator[Entry]:
+        lines = self._lines(file)
+        for first in lines:
+            rest: Iterable[str] = chain([first], lines)
+            if first.endswith("\r\n"):  # otherwise a carriage return belongs to its statement
+                rest = (line.replace("\r\n", "\n") for line in rest)
+            if first.startswith('{"timestamp"'):
+                return self._json(rest)
+            if _CSV.match(first):
+                return self._csv(rest)
+            if _STDERR.match(first):
+                return self._stderr(rest)
+        return iter(())
+
+    def _lines(self, file: BufferedIOBase) -> Iterator[str]:
+        """A line that is cut, or too long, lacks its line feed."""
+        try:
+            while line := file.readline(ENTRY_BYTES_MAX):
+                yield line.decode(self._encoding, "replace")
+                while line and not line.endswith(b"\n"):
+                    line = file.readline(ENTRY_BYTES_MAX)
+        except EOFError:
+            yield "\t"  # the packed file is cut, so its last entry may be
+
+    def _records(self, lines: Iterable[str], begins: Callable[[str], object]) -> Iterator[str]:
+        """Join the lines of each entry. One that is not whole comes as an empty text."""
+        held: list[str] = []
+        room = ENTRY_BYTES_MAX
+        for line in chain(lines, [""]):
+            if room < ENTRY_BYTES_MAX and (not line or begins(line)):
+                self.unreadable += room < 0
+                yield "" if room < 0 else "".join(held)[:-1]
+                held, room = [], ENTRY_BYTES_MAX
+            room = room - len(line) if line.endswith("\n") else -1
+            if room >= 0:
+                held.append(line)
+
+    def _json(self, lines: Iterable[str]) -> Iterator[Entry]:
+        for line in lines:
+            try:
+                fields = dict(json.loads(line))
+            except (ValueError, TypeError):
+                self.unreadable += 1
+            else:
+                yield Entry(*(str(fields.get(name, "")) for name in _JSON_FIELDS))
+
+    def _csv(self, lines: Iterable[str]) -> Iterator[Entry]:
+        csv.field_size_limit(max(csv.field_size_limit(), ENTRY_BYTES_MAX))
+        for record in filter(None, self._records(lines, _CSV.match)):
+            try:
+                fields = next(csv.reader([record], strict=True))
+                yield Entry(*(fields[at] for at in _CSV_FIELDS))
+            except (csv.Error, IndexError):
+                self.unreadable += 1
+
+    def _stderr(self, lines: Iterable[str]) -> Iterator[Entry]:
+        """The server writes a message and its detail at once, so no other session comes between them."""
+        held: Entry | None = None
+        for record in chain(self._records(lines, lambda line: line[0] != "\t"), [""]):
+            found = _STDERR.match(record)
+            message = record[found.end() :].replace("\n\t", "\n") if found else ""
+            is_detail = found is not None and found["severity"] == "DETAIL"
+            if held is not None:
+                yield held._replace(detail=message) if is_detail else held
+            held = None if found is None or is_detail else self._entry(found["prefix"], found["severity"], message)
+
+    def _entry(self, prefix: str, severity: str, message: str) -> Entry:
+        exact = self._prefix.fullmatch(prefix)
+        matches = [exact] if exact else [usual.search(prefix) for usual in _USUAL_FIELDS]
+        fields = {name: text for one in matches if one for name, text in one.groupdict("").items()}
+        session, process, user, database, application = (fields.get(name, "") for name in "cpuda")
+        return Entry(session or process, user, database, application, severity, message)
+
+
+def _pattern_of(line_prefix: str) -> re.Pattern[str]:
+    """What a session writes for log_line_prefix. The groups are named by the letters of the escapes."""
+    pattern = ""
+    for width, letter, plain in re.findall(r"%(-?\d*)(.)|([^%]+)", line_prefix):
+        if plain or letter == "q":
+            pattern += re.escape(plain)
+            continue
+        field = _ESCAPES.get(letter, ".*?" if letter in "abi" else r"\S*?")
+        if letter in "cpuda" and f"(?P<{letter}>" not in pattern:
+            field = f"(?P<{letter}>{field})"
+        pattern += f" *{field} *" if width else field
+    return re.compile(pattern)

@@ -1,0 +1,111 @@
+"""A whole rehearsal: it reads the logs, tries all samples, and tries the doubtful ones again on equal snapshots."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from shardforge.errors import QueryError
+from shardforge.migration.rehearsal.logs import LogReader
+from shardforge.migration.rehearsal.report import Outcome, Report, Result, Verdict
+from shardforge.migration.rehearsal.sides import Side
+from shardforge.migration.rehearsal.snapshots import Snapshots
+from shardforge.migration.rehearsal.speed import Stopwatch
+from shardforge.migration.rehearsal.traits import Traits
+from shardforge.migration.rehearsal.trials import Trial
+from shardforge.migration.rehearsal.workload import Sample, Workload
+from shardforge.migration.servers import Server
+
+Progress: TypeAlias = Callable[[str, int, int], None]
+"""It is told a step, the size of that step, and how much of it is done."""
+
+SNAPSHOT_SECONDS: Final = 30.0
+"""Then new snapshots are taken, because an old one holds up the source's VACUUM."""
+
+
+def read(source: Server, logs: Sequence[Path], samples: int, progress: Progress) -> Workload:
+    """The statements of the source's database. Raises: 22023 if there are none, 58030."""
+    with closing(source.connect()) as connection:
+        connection.execute("SELECT set_config('client_encoding', current_setting('server_encoding'), false)")
+        database, encoding = source.value("SELECT current_database()"), connection.info.encoding
+    reader = LogReader(source.value("SHOW log_line_prefix"), "utf-8" if encoding == "ascii" else encoding)
+    workload = Workload(database, samples)
+    for path in logs:
+        for entry in reader.entries(path, partial(progress, f"Reading {path.name}", path.stat().st_size)):
+            workload.add(entry)
+    workload.unreadable += reader.unreadable
+    if not workload.kinds:
+        hint = "Set log_statement = 'all' and lc_messages = 'C' at the source, and let the application work."
+        raise QueryError(f'the log has no statements of database "{database}"', "22023", hint=hint)
+    return workload
+
+
+def rehearse(source: Server, cluster: Server, workload: Workload, timeout_seconds: float, progress: Progress) -> Report:
+    """Raises: 55000 if nothing can be tried."""
+    with (
+        closing(Side(source, timeout_seconds, rests=True)) as old,
+        closing(Side(cluster, timeout_seconds, rests=False)) as new,
+    ):
+        report = _Rehearsal(old, new, workload).run(progress)
+    if len(report.not_compared) == len(report.results):
+        raise QueryError("no statement of the log could be compared", "55000", detail=report.results[0].outcome.detail)
+    return report
+
+
+class _Rehearsal:
+    """Keeps the worst result of each kind."""
+
+    def __init__(self, source: Side, cluster: Side, workload: Workload) -> None:
+        self._source, self._cluster, self._workload = source, cluster, workload
+        self._traits, self._stopwatch = Traits((source.server, cluster.server)), Stopwatch(source, cluster)
+        self._results: dict[int, Result] = {}
+        self._notes: set[str] = set()
+
+    def run(self, progress: Progress) -> Report:
+        samples, doubtful = self._samples(), []
+        for done, (kind, sample) in enumerate(samples):
+            progress("Trying samples", len(samples), done)
+            if not self._try(kind, sample, None):
+                doubtful.append((kind, sample))
+        total = len(doubtful)
+        while doubtful:
+            progress("Comparing on equal snapshots", total, total - len(doubtful))
+            with closing(Snapshots(self._source, self._cluster)) as snapshots:
+                snapshots.take()
+                if snapshots.obstacle:
+                    self._notes.add(f"there were no equal snapshots, because {snapshots.obstacle}")
+                end = time.monotonic() + SNAPSHOT_SECONDS
+                while doubtful and time.monotonic() < end:
+                    self._try(*doubtful.pop(), snapshots)
+                    progress("Comparing on equal snapshots", total, total - len(doubtful))
+        if self._workload.left_out:
+            self._notes.add(f"the log has too many kinds, so {self._workload.left_out:,} statements were left out")
+        results = sorted(self._results.values(), key=lambda result: result.rank)
+        return Report(results, self._workload.unreadable, sorted(self._notes))
+
+    def _samples(self) -> list[tuple[int, Sample]]:
+        samples = [(key, sample) for key, kind in self._workload.kinds.items() for sample in kind.samples.values()]
+        users = {sample.user for _, sample in samples}
+        barred = {user for user in users if self._source.run(Sample("SELECT", user=user)).sqlstate}
+        self._notes |= {f'you cannot SET ROLE "{user}" at the source, so its statements ran as you' for user in barred}
+        return [(key, sample._replace(user="") if sample.user in barred else sample) for key, sample in samples]
+
+    def _try(self, kind: int, sample: Sample, snapshots: Snapshots | None) -> bool:
+        """Return whether the sample is settled."""
+        worst = self._results.get(kind)
+        if worst is not None and worst.outcome.verdict < Verdict.SLOWER:
+            return True
+        try:
+            outcome = Trial(sample, self._source, self._cluster, self._traits, self._stopwatch).run(snapshots)
+        except (QueryError, RecursionError) as error:
+            outcome = Outcome(Verdict.NOT_COMPARED, f"it could not be examined: {error}")
+        if outcome is None:
+            return False
+        result = Result(self._workload.kinds[kind].calls, sample, outcome)
+        if worst is None or result.rank < worst.rank:
+            self._results[kind] = result
+        return True

@@ -1,0 +1,163 @@
+"""A connection that runs samples at one side, as their sessions would, and can change nothing."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from select import select
+from typing import Final, NamedTuple
+
+import psycopg
+from psycopg.pq import DiagnosticField, TransactionStatus
+from psycopg.pq.abc import PGresult
+
+from shardforge.errors import NetworkError
+from shardforge.migration.rehearsal.answers import Answer
+from shardforge.migration.rehearsal.sessions import IDENTITIES, shapes_answers
+from shardforge.migration.rehearsal.workload import GREETING, Sample
+from shardforge.migration.servers import PATIENCE_SECONDS, Server
+from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+
+BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
+TIMED_OUT: Final = "57014"
+ROWS_MAX: Final = 100_000
+_BYTES_MAX: Final = 32 << 20
+_LIMITS: Final = (
+    "SET default_transaction_read_only = on; SET lock_timeout = '1s'; SET max_parallel_workers_per_gather = 0;"
+    " SET standard_conforming_strings = on"
+)
+_ROLE_SETTINGS: Final = """
+    SELECT rolname, unnest(setconfig) FROM pg_db_role_setting JOIN pg_roles r ON r.oid = setrole
+    WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())) ORDER BY setdatabase"""
+_LOCKED: Final = """
+    SELECT format('%%I.%%I', nspname, relname), relkind, coalesce(amname, '')
+    FROM pg_locks JOIN pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = relnamespace
+        LEFT JOIN pg_am a ON a.oid = relam WHERE pid = %s ORDER BY 1"""
+
+
+class Relation(NamedTuple):
+    """A table, view, sequence or index that a query has opened."""
+
+    name: str
+    kind: str
+    method: str
+
+
+class Side:
+    """The source or the cluster. Close it."""
+
+    def __init__(self, server: Server, timeout_seconds: float, *, rests: bool) -> None:
+        """A side that `rests` is busy for half of the time at most."""
+        self.server, self.timeout_seconds = server, timeout_seconds
+        self.snapshot = ""
+        """The exported snapshot that samples read; "" for the newest data."""
+        self._rests, self._rested_at = rests, 0.0
+        self._role_settings: dict[str, dict[str, str]] = {}
+        for role, setting in server.rows(_ROLE_SETTINGS):
+            name, _, value = setting.partition("=")
+            if shapes_answers(name.lower()):
+                self._role_settings.setdefault(role, {})[name.lower()] = value
+        self._connection = server.connect()
+        self._connection.execute(f"RESET ALL; {GREETING}; {_LIMITS}")  # the application gets the server's defaults
+        self.round_trip_seconds = min(self.run(Sample("SELECT")).seconds for _ in range(5))
+
+    def close(self) -> None:
+        """End the connection."""
+        self._connection.close()
+
+    def run(self, sample: Sample, *, patience_seconds: float = 0.0) -> Answer:
+        """Run a statement. It may take the side's timeout, or `patience_seconds` if that is more."""
+        with self._transaction(sample, patience_seconds) as refusal:
+            return refusal or self._execute(sample)
+
+    def plan(self, sample: Sample) -> Answer:
+        """The lines of a statement's plan."""
+        return self.run(sample._replace(text=f"EXPLAIN {sample.text}"))
+
+    def parse(self, sample: Sample) -> Answer:
+        """Let the server read a statement, and look its names up."""
+        with self._transaction(sample) as refusal:
+            if refusal is None:
+                self._connection.pgconn.send_prepare(b"", sample.text.encode(), sample.types or None)
+            return refusal or self._answer()
+
+    def relations(self, sample: Sample) -> list[Relation]:
+        """Run a query, and tell by its locks what it has read, also in functions."""
+        with self._transaction(sample) as refusal:
+            if refusal is None:
+                self._execute(sample)
+            return [Relation(*row) for row in self.server.rows(_LOCKED, [self._connection.info.backend_pid])]
+
+    def view(self, sample: Sample, schema: str, name: str) -> str | None:
+        """The query of the view that a name means in a sample's session."""
+        text = "SELECT pg_get_viewdef(oid) FROM pg_class WHERE oid = to_regclass($1) AND relkind = 'v'"
+        written = ".".join(quote_identifier(part) for part in (schema, name) if part)
+        rows = self.run(Sample(text, (written,), sample.user, sample.settings)).rows
+        return rows[0][0] if rows else None
+
+    @contextmanager
+    def _transaction(self, sample: Sample, patience_seconds: float = 0.0) -> Iterator[Answer | None]:
+        """Gives the error with which the sample's settings were refused, if they were."""
+        settings = self._role_settings.get(sample.user, {}) | dict(sample.settings)
+        roles = [sample.user, *(settings.pop(name, "") for name in IDENTITIES)]
+        settings |= {"role": role for role in roles if role not in ("", "none")}
+        settings["statement_timeout"] = str(math.ceil(1000 * max(self.timeout_seconds, patience_seconds)))
+        calls = (f"pg_catalog.set_config({quote_literal(a)}, {quote_literal(b)}, true)" for a, b in settings.items())
+        time.sleep(max(self._rested_at - time.monotonic(), 0))
+        began, connection = time.monotonic(), self._connection
+        try:
+            connection.execute(BEGIN)
+            if self.snapshot:
+                connection.execute(f"SET TRANSACTION SNAPSHOT {quote_literal(self.snapshot)}".encode())
+            answer = self._execute(Sample(f"SELECT {', '.join(calls)}"))
+            yield answer if answer.sqlstate else None
+        finally:
+            if connection.info.transaction_status == TransactionStatus.ACTIVE:  # the user has interrupted it
+                connection.cancel_safe()
+            elif not connection.closed:
+                connection.execute("ROLLBACK")
+        if self._rests:
+            self._rested_at = 2 * time.monotonic() - began
+
+    def _execute(self, sample: Sample) -> Answer:
+        """The driver's cursors would choose the types of parameters, and hold all rows."""
+        values = [None if value is None else value.encode() for value in sample.parameters]
+        wire, began = self._connection.pgconn, time.perf_counter()
+        wire.send_query_params(sample.text.encode(), values, sample.types or None)
+        wire.set_single_row_mode()
+        answer = self._answer()
+        answer.seconds = time.perf_counter() - began
+        return answer
+
+    def _answer(self) -> Answer:
+        answer, size = Answer(), 0
+        while (result := self._next_result()) is not None:
+            places = range(result.nfields)
+            if result.error_message:
+                answer.sqlstate = _text(result.error_field(DiagnosticField.SQLSTATE)) or ""
+                answer.message = _text(result.error_field(DiagnosticField.MESSAGE_PRIMARY)) or ""
+                if not answer.sqlstate:
+                    raise psycopg.OperationalError(_text(result.error_message))
+            elif not result.ntuples:
+                answer.columns = [(_text(result.fname(at)) or "", result.ftype(at)) for at in places]
+            elif len(answer.rows) < ROWS_MAX and size < _BYTES_MAX:
+                answer.rows.append(tuple(_text(result.get_value(0, at)) for at in places))
+                size += sum(len(value) for value in answer.rows[-1] if value)
+            else:
+                answer.is_whole = False
+        return answer
+
+    def _next_result(self) -> PGresult | None:
+        wire = self._connection.pgconn
+        while (unsent := wire.flush()) or wire.is_busy():
+            seconds = PATIENCE_SECONDS + 30 * self.timeout_seconds
+            if not any(select([wire.socket], [wire.socket] * unsent, [], seconds)):
+                raise NetworkError(f"{self.server.side} does not answer", "08006")
+            wire.consume_input()
+        return wire.get_result()
+
+
+def _text(data: bytes | None) -> str | None:
+    return None if data is None else data.decode(errors="replace")

@@ -1,0 +1,113 @@
+"""Snapshots of both sides that hold the same transactions, while the source goes on writing.
+
+Only a new replication slot tells exactly at which position of PostgreSQL's log a snapshot lies. So the subscription
+pauses, the source makes a temporary slot, and the subscription goes on up to that slot's position. There the cluster
+takes its snapshot.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import ExitStack, closing
+from typing import Any, Final
+
+import psycopg
+
+from shardforge.errors import QueryError
+from shardforge.migration.rehearsal.sides import BEGIN, Side
+from shardforge.migration.rehearsal.workload import Sample
+from shardforge.migration.servers import error_of
+from shardforge.sql.catalog.quoting import quote_identifier
+
+CATCH_UP_SECONDS: Final = 60.0
+_LOOK_SECONDS: Final = 0.05
+_SUBSCRIPTIONS: Final = """
+    SELECT subname, subenabled, subslotname, subpublications
+    FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database() ORDER BY 1"""
+_FOLLOWING: Final = """
+    SELECT format('%%I.%%I', schemaname, tablename) FROM pg_publication_tables JOIN pg_publication USING (pubname)
+    WHERE pubname = ANY (%s) AND pubinsert AND pubupdate AND pubdelete"""
+_DIGEST: Final = "SELECT count(*), sum(('x' || left(md5(ROW(t.*)::text), 15))::bit(60)::int8) FROM ONLY {} t"
+_FORMATS: Final = (("timezone", "UTC"), ("datestyle", "ISO"), ("intervalstyle", "postgres"), ("bytea_output", "hex"))
+
+
+class Snapshots:
+    """Both sides read these snapshots until they are closed."""
+
+    def __init__(self, source: Side, cluster: Side) -> None:
+        self.is_moving = False
+        self.obstacle = ""
+        """Why the snapshots of a move may hold different transactions."""
+        self._source, self._cluster = source, cluster
+        self._is_equal: dict[str, bool] = {}
+        self._held = ExitStack()
+
+    def take(self) -> None:
+        """Take equal snapshots if a subscription allows it, and otherwise the newest."""
+        source, cluster = self._source, self._cluster
+        slots = source.server.rows("SELECT slot_name FROM pg_replication_slots WHERE database = current_database()")
+        if found := [row for row in cluster.server.rows(_SUBSCRIPTIONS) if (row[2],) in slots]:
+            name, enabled, _, publications = found[0]
+            self.is_moving = True
+            try:
+                if not enabled:
+                    raise QueryError("the subscription is disabled", "55000")
+                self._align(quote_identifier(name))
+            except psycopg.Error as error:
+                self.obstacle = error_of(error, "a server has refused").message
+            except QueryError as error:
+                self.obstacle = error.message
+            else:
+                self._is_equal = {table: True for (table,) in source.server.rows(_FOLLOWING, [publications])}
+                return
+        self._export(source)
+        self._export(cluster)
+
+    def close(self) -> None:
+        """Let both sides read the newest data again."""
+        self._source.snapshot = self._cluster.snapshot = ""
+        self._held.close()
+
+    def is_equal(self, table: str) -> bool:
+        """Whether a table is known to have the same rows in both snapshots."""
+        if table not in self._is_equal:
+            digest = Sample(_DIGEST.format(table), settings=_FORMATS)
+            there = self._source.run(digest)
+            self._is_equal[table] = not there.sqlstate and there.rows == self._cluster.run(digest).rows
+        return self._is_equal[table]
+
+    def _export(self, side: Side) -> None:
+        holder = self._held.enter_context(closing(side.server.connect()))
+        holder.execute(BEGIN)
+        [side.snapshot] = _row(holder, "SELECT pg_catalog.pg_export_snapshot()")
+
+    def _align(self, subscription: str) -> None:
+        slot = f"shardforge_rehearsal_{secrets.token_hex(4)}"
+        holder = self._held.enter_context(closing(self._source.server.connect(replication="database")))
+        holder.execute("SET lock_timeout = '8s'")  # a new slot waits for the transactions that are writing
+        with closing(self._cluster.server.connect(replication="database")) as control:
+            _row(control, f"PAUSE_SUBSCRIPTION {subscription} 0/0")
+            try:
+                created = _row(holder, f"CREATE_REPLICATION_SLOT {slot} TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")
+                self._held.callback(holder.execute, f"DROP_REPLICATION_SLOT {slot}".encode())
+                _, position, self._source.snapshot, _ = created
+                _reach(control, subscription, position)
+                self._export(self._cluster)
+                _reach(control, subscription, position)  # the pause may have ended before the snapshot
+            finally:
+                control.execute(f"RESUME_SUBSCRIPTION {subscription}".encode())
+
+
+def _reach(control: psycopg.Connection[Any], subscription: str, position: str) -> None:
+    end = time.monotonic() + CATCH_UP_SECONDS
+    while (place := _row(control, f"PAUSE_SUBSCRIPTION {subscription} {position}")[0]) != "at":
+        if place == "beyond":
+            raise QueryError("the subscription has not kept its pause", "55000")
+        if time.monotonic() > end:
+            raise QueryError("the cluster is too far behind the source", "55000")
+        time.sleep(_LOOK_SECONDS)
+
+
+def _row(connection: psycopg.Connection[Any], text: str) -> Any:
+    return connection.execute(text.encode()).fetchone()

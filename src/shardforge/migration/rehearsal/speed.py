@@ -1,0 +1,76 @@
+"""Finds the statements that are much slower at the cluster, and the indexes that would help them."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from shardforge.migration.rehearsal.answers import Answer
+from shardforge.migration.rehearsal.report import Outcome, Verdict
+from shardforge.migration.rehearsal.sides import TIMED_OUT, Side
+from shardforge.migration.rehearsal.workload import Sample
+
+FACTOR: Final = 20
+"""Up to half of this is usual for a query that has the same plan at both sides."""
+_NOTICED_SECONDS: Final = 0.1
+_WORTH_AN_INDEX_SECONDS: Final = 0.01
+_REPEATS: Final = 5
+_HINT: Final = re.compile(r"Hint: (CREATE INDEX .*)")
+_USED: Final = re.compile(r'(?:Scan(?: Backward)? using|Bitmap Index Scan on) ((?:"[^"]*")+|\S+)')
+_INDEXES: Final = "SELECT quote_ident(indexname), indexdef FROM pg_indexes WHERE schemaname <> 'pg_catalog'"
+
+
+def patience_seconds(there: Answer) -> float:
+    """After this time at the cluster, a query is surely much slower."""
+    return (FACTOR + 1) * there.seconds + 2 * _NOTICED_SECONDS
+
+
+class Stopwatch:
+    """Compares the times of both sides."""
+
+    def __init__(self, source: Side, cluster: Side) -> None:
+        self._source, self._cluster = source, cluster
+        here = dict(cluster.server.rows(_INDEXES))
+        self._missing = {name: text for name, text in source.server.rows(_INDEXES) if name not in here}
+
+    def of_query(self, sample: Sample, there: Answer, here: Answer) -> Outcome | None:
+        """Judge by the best of several runs: a first one plans and fills caches, and any may be disturbed."""
+        if here.seconds - self._cluster.round_trip_seconds < _WORTH_AN_INDEX_SECONDS:
+            return None
+        for _ in range(_REPEATS):
+            here = _better(here, self._cluster.run(sample, patience_seconds=patience_seconds(there)))
+            there = _better(there, self._source.run(sample))
+            if self._loss(there, here) < _WORTH_AN_INDEX_SECONDS:
+                return None
+            if here.seconds > 10 * _NOTICED_SECONDS:
+                break
+        indexes = self._lacking(self._source.plan(sample)) or _found(_HINT, self._cluster.plan(sample))
+        if not indexes and self._loss(there, here) < _NOTICED_SECONDS:
+            return None
+        old_ms, new_ms = round(1000 * there.seconds, 2), round(1000 * here.seconds, 2)
+        more = "more than " * (here.sqlstate == TIMED_OUT)
+        detail = f"It takes {old_ms:,.1f} ms at the source, and {more}{new_ms:,.1f} ms here."
+        return Outcome(Verdict.SLOWER, detail, source_ms=old_ms, cluster_ms=new_ms, indexes=indexes)
+
+    def of_plans(self, there: Answer, here: Answer) -> Outcome | None:
+        """Judge a statement that cannot be run."""
+        if _found(_HINT, here) and (indexes := self._lacking(there)):
+            return Outcome(Verdict.SLOWER, "Its plan reads far more rows here than at the source.", indexes=indexes)
+        return None
+
+    def _loss(self, there: Answer, here: Answer) -> float:
+        """The seconds that the cluster takes longer; 0 if that is within the factor. Both get the shorter way."""
+        trips = self._source.round_trip_seconds, self._cluster.round_trip_seconds
+        old, new = max(there.seconds - trips[0], 0) + min(trips), here.seconds - trips[1] + min(trips)
+        return new - old if new > FACTOR * old else 0.0
+
+    def _lacking(self, plan: Answer) -> tuple[str, ...]:
+        return tuple(self._missing[name] for name in _found(_USED, plan) if name in self._missing)
+
+
+def _better(best: Answer, other: Answer) -> Answer:
+    return other if not other.sqlstate and other.seconds < best.seconds else best
+
+
+def _found(pattern: re.Pattern[str], plan: Answer) -> tuple[str, ...]:
+    return tuple(sorted({found for row in plan.rows for found in pattern.findall(row[0] or "")}))

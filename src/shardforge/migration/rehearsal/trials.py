@@ -1,0 +1,217 @@
+"""Tries one sample at both sides, as far as that is safe, and gives the verdict."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from copy import deepcopy
+from functools import partial
+from typing import Final
+
+from shardforge.migration.rehearsal import ties, trees
+from shardforge.migration.rehearsal.answers import Answer, changed_columns, difference
+from shardforge.migration.rehearsal.report import Outcome, Verdict
+from shardforge.migration.rehearsal.sides import TIMED_OUT, Relation, Side
+from shardforge.migration.rehearsal.snapshots import Snapshots
+from shardforge.migration.rehearsal.speed import Stopwatch, patience_seconds
+from shardforge.migration.rehearsal.traits import Trait, Traits
+from shardforge.migration.rehearsal.workload import Sample
+from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.parse import Node, deparse_statement, parse
+from shardforge.sql.types import oids
+
+_SAME: Final = Outcome(Verdict.SAME)
+_WRITES: Final = "25006"
+_OF_TYPES: Final = ("42P18", "42P08", "42725", "42883", "42804", "42846", "22P02", "22003", "22007")
+_OF_DATA: Final = ("21", "22", "P0")
+_PASSING: Final = ("40", "55P03")
+_LOOKS: Final = {
+    oids.INT4: r"-?\d{1,9}",
+    oids.INT8: r"-?\d{1,18}",
+    oids.NUMERIC: r"-?\d+(\.\d+)?(e[-+]?\d+)?",
+    oids.BOOL: r"[tf]",
+    oids.DATE: r"\d{4}-\d\d-\d\d",
+    oids.TIMESTAMP: r"\d{4}-\d\d-\d\d [\d:.]+",
+    oids.TIMESTAMPTZ: r"\d{4}-\d\d-\d\d [\d:.]+[-+][\d:]+",
+    oids.INTERVAL: r"-?\d+ days?( [\d:.]+)?|\d+:\d\d:[\d.]+",
+    oids.UUID: r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}",
+}
+_LOCALE: Final = frozenset({"datcollate", "datctype", "encoding", "pg_encoding_to_char"})
+_DISTANCE: Final = re.compile(r"<[-=#+~%]>")
+
+
+class Trial:
+    """One sample."""
+
+    def __init__(self, sample: Sample, source: Side, cluster: Side, traits: Traits, stopwatch: Stopwatch) -> None:
+        self._sample, self._source, self._cluster = sample, source, cluster
+        self._traits, self._stopwatch = traits, stopwatch
+        self._tree = parse(sample.text)[0].node
+        self._select: Node = self._tree.get("SelectStmt", {})
+        self._outputs: list[Node] = [target["ResTarget"]["val"] for target in self._select.get("targetList", ())]
+
+    def run(self, snapshots: Snapshots | None) -> Outcome | None:
+        """The verdict; None if it takes snapshots to give one."""
+        [kind] = self._tree
+        traits = self._traits.of(self._tree)
+        if kind in ("VariableShowStmt", "VariableSetStmt"):
+            return self._query(snapshots)
+        if (not self._select and kind not in trees.CHANGES) or trees.find(self._tree, "intoClause"):
+            return self._unrun(Side.parse, Verdict.PARSED)
+        if trees.find(self._tree, "ParamRef") and not self._sample.parameters:
+            parsed = self._unrun(Side.parse, Verdict.PARSED)
+            return parsed if parsed.verdict is Verdict.FAILS else _not_compared("the log lacks the parameters")
+        if Trait.HIDDEN_EFFECT in traits or trees.find(self._tree, "CurrentOfExpr"):
+            return self._unrun(Side.parse, Verdict.PARSED)
+        if Trait.EFFECT in traits or any(trees.CHANGES & part.keys() for part in trees.parts(self._tree)):
+            return self._unrun(Side.plan, Verdict.PLANNED)
+        if trees.find(self._tree, "lockingClause"):
+            if (planned := self._unrun(Side.plan, Verdict.PLANNED)).verdict is Verdict.FAILS:
+                return planned
+            for part in trees.parts(self._tree):
+                part.pop("lockingClause", None)
+            self._sample = self._sample._replace(text=deparse_statement(self._tree))
+        return self._query(snapshots)
+
+    def _at_source(self, step: Callable[[Side, Sample], Answer]) -> Answer:
+        """The source's answer. The sample keeps the types of parameters with which it works there."""
+        first = step(self._source, self._sample)
+        for types in _guesses(self._sample) if first.sqlstate in _OF_TYPES else ():
+            typed = self._sample._replace(types=types)
+            if not (answer := step(self._source, typed)).sqlstate:
+                self._sample = typed
+                return answer
+        return first
+
+    def _unrun(self, step: Callable[[Side, Sample], Answer], verdict: Verdict) -> Outcome:
+        if (there := self._at_source(step)).sqlstate:
+            return _refused(there)
+        if (here := step(self._cluster, self._sample)).sqlstate:
+            return _failed(here)
+        return self._stopwatch.of_plans(there, here) or Outcome(verdict)
+
+    def _query(self, snapshots: Snapshots | None) -> Outcome | None:
+        there = self._at_source(Side.run)
+        if there.sqlstate:
+            return self._unrun(Side.plan, Verdict.PLANNED) if there.sqlstate == _WRITES else _refused(there)
+        here = self._cluster.run(self._sample, patience_seconds=patience_seconds(there))
+        if here.sqlstate == TIMED_OUT:
+            outcome = _not_compared("the cluster was busy")
+        elif here.sqlstate and not here.sqlstate.startswith((*_OF_DATA, *_PASSING, _WRITES)):
+            return _failed(here)
+        elif not (here.sqlstate or there.is_whole or here.is_whole):
+            outcome = _not_compared("the answer is too large")
+        elif not here.sqlstate and not self._difference(there, here):
+            outcome = _SAME
+        elif excuse := self._excuse(there, relations := self._source.relations(self._sample)):
+            outcome = _not_compared(excuse)
+        elif snapshots is None:
+            return None
+        else:
+            outcome = _failed(here) if here.sqlstate else self._beyond_ties(there, here)
+            if outcome.verdict < Verdict.SLOWER:
+                return _on_equal_rows(outcome, relations, snapshots)
+        return self._stopwatch.of_query(self._sample, there, here) or outcome
+
+    def _varies(self, value: Node) -> bool:
+        """Whether an output tells of the clock, of chance or of the server. A subquery has more to say."""
+        varying = Trait.CLOCK | Trait.CHANCE | Trait.SERVER
+        return bool(self._traits.of(value) & varying) and not trees.find(value, "fromClause")
+
+    def _difference(self, there: Answer, here: Answer, again: Answer | None = None) -> str:
+        """`again` is a later answer of the source on the same snapshot. What has changed in it tells the time."""
+        ignored = set() if again is None else changed_columns(there, again)
+        stars = [at for at, value in enumerate(self._outputs) if trees.find(value, "A_Star", without="args")]
+        spread = len(there.columns) - len(self._outputs)
+        for at, value in enumerate(self._outputs):
+            if self._varies(value):
+                ignored.add(at + spread if stars and at > stars[0] else at)
+        return difference(there, here, ordered=ties.is_ordered(self._select), ignored=ignored)
+
+    def _excuse(self, there: Answer, relations: list[Relation]) -> str:
+        """Why the answers may differ although the copy is faithful; "" if they may not."""
+        if there.columns and {name for name, _ in there.columns} <= _LOCALE and "whereClause" in self._select:
+            return ""
+        steady = [value for value in self._outputs if not self._varies(value)]
+        traits = self._traits.of(self._select | {"targetList": steady} if self._select else self._tree)
+        if Trait.SERVER in traits or any(one.name.startswith(("pg_catalog.", "information_schema.")) for one in relations):
+            return "the answer describes the server"
+        keys = [key["SortBy"]["node"] for key in self._select.get("sortClause", ())]
+        aliases = {target["ResTarget"].get("name") for target in self._select.get("targetList", ())}
+        by_output = any("A_Const" in key or aliases & set(trees.find(key.get("ColumnRef"), "sval")) for key in keys)
+        if Trait.CHANCE in (self._traits.of(self._tree) if by_output else traits):
+            return "the answer depends on chance"
+        if any(one.kind == "S" for one in relations):
+            return "sequences are set only at the switch"
+        if any(one.method in NEAREST for one in relations) and _DISTANCE.search(self._sample.text):
+            return "a vector index answers approximately"
+        return ""
+
+    def _beyond_ties(self, there: Answer, here: Answer) -> Outcome:
+        """Judge two answers that differ on the same data."""
+        again = self._source.run(self._sample)
+        if again.sqlstate or len(again.rows) != len(there.rows):
+            return _not_compared("the answer depends on the clock")
+        if not (found := self._difference(there, here, again)):
+            return _SAME
+        old, keys = self._without_ties(self._source)
+        if keys and there.heading == here.heading:
+            first = self._source.run(old)
+            second = self._cluster.run(self._without_ties(self._cluster)[0], patience_seconds=patience_seconds(first))
+            again = self._source.run(old)
+            if failure := first.message or second.message or again.message:
+                return _not_compared(f"its ties could not be broken: {failure}")
+            if keys > 1 or self._has_ties(there, here, first):
+                found = self._difference(first, second, again)
+        if found and Trait.HIDDEN_TIES in self._traits.of(self._tree):
+            return _not_compared(f"a function may choose among ties: {found}")
+        return Outcome(Verdict.DIFFERS, found) if found else _SAME
+
+    def _has_ties(self, there: Answer, here: Answer, forwards: Answer) -> bool:
+        """Whether the one added key matters. If not, the query's own answers count: it may have had another plan."""
+        if "sortClause" not in self._select or "limitOffset" in self._select:
+            return True
+        backwards = self._source.run(self._without_ties(self._source, backwards=True)[0])
+        return len(there.rows) == len(here.rows) and not there.rows == forwards.rows == backwards.rows
+
+    def _without_ties(self, side: Side, *, backwards: bool = False) -> tuple[Sample, int]:
+        tree = deepcopy(self._tree)
+        ties.open_views(tree, partial(side.view, self._sample))
+        keys = ties.break_ties(tree, backwards=backwards, varies=self._varies)
+        return self._sample._replace(text=deparse_statement(tree)), keys
+
+
+def _guesses(sample: Sample) -> Iterator[tuple[int, ...]]:
+    """The types that a driver may have declared. 0 leaves one to the server."""
+    looks = [
+        next((oid for oid, look in _LOOKS.items() if re.fullmatch(look, value or "")), 0) for value in sample.parameters
+    ]
+    if any(looks):
+        yield tuple(looks)
+    if not all(looks):
+        yield tuple(oid or oids.TEXT for oid in looks)
+
+
+def _on_equal_rows(outcome: Outcome, relations: list[Relation], snapshots: Snapshots) -> Outcome:
+    """A move leaves some tables behind until the switch. A copy without a move has no such excuse."""
+    unequal = ", ".join(one.name for one in relations if one.kind in "rm" and not snapshots.is_equal(one.name))
+    if not unequal:
+        return outcome
+    if snapshots.is_moving:
+        return _not_compared(f"it reads rows that have not followed: {unequal}")
+    return outcome._replace(detail=f"{outcome.detail} No equal digests were found for {unequal}.")
+
+
+def _not_compared(reason: str) -> Outcome:
+    return Outcome(Verdict.NOT_COMPARED, reason)
+
+
+def _refused(there: Answer) -> Outcome:
+    reason = "it takes too long at the source" if there.sqlstate == TIMED_OUT else "the source refuses it"
+    return Outcome(Verdict.NOT_COMPARED, f"{reason}: {there.message}", there.sqlstate)
+
+
+def _failed(here: Answer) -> Outcome:
+    if here.sqlstate.startswith(_PASSING):
+        return _not_compared(f"the cluster was busy: {here.message}")
+    return Outcome(Verdict.FAILS, here.message, here.sqlstate)

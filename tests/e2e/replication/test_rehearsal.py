@@ -1,0 +1,185 @@
+"""`shardforge migrate --rehearse` on the logs that a real PostgreSQL writes, while a move follows it."""
+
+from __future__ import annotations
+
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from datetime import date, timedelta
+
+import psycopg
+import pytest
+
+from bench.servers import start_postgres
+from shardforge.migration.rehearsal.rounds import read
+from shardforge.migration.servers import Server
+from tests.e2e.commands import command
+from tests.e2e.waiting import until
+
+pytestmark = pytest.mark.e2e
+
+SCHEMA = """
+CREATE ROLE ann LOGIN; CREATE SCHEMA shop AUTHORIZATION ann; ALTER ROLE ann SET search_path = shop;
+SET ROLE ann; SET search_path = shop;
+CREATE TABLE people (id int PRIMARY KEY, name text COLLATE "en-x-icu", city int, weight float8, about json);
+INSERT INTO people SELECT g, (ARRAY['ann', 'Bob', 'cy'])[g % 3 + 1] || g, g % 2, 1.0 / g, '{}'
+  FROM generate_series(30, 1, -1) g;
+CREATE TABLE orders (id int PRIMARY KEY, code text, buyer int);
+INSERT INTO orders SELECT g, 'c' || g, g FROM generate_series(1, 20000) g;
+CREATE INDEX by_code ON orders (md5(initcap(code))); CREATE INDEX by_buyer ON orders (buyer);
+CREATE TABLE counter (id serial PRIMARY KEY, n int); INSERT INTO counter VALUES (1, 0);
+CREATE UNLOGGED TABLE carts (id int PRIMARY KEY);
+CREATE VIEW cities AS SELECT city, string_agg(name, ',') AS names, now() AS seen FROM people GROUP BY city;
+CREATE FUNCTION twice(int) RETURNS int LANGUAGE sql AS 'SELECT 2 * $1';
+CREATE FUNCTION shown(int) RETURNS int LANGUAGE sql AS 'SELECT $1';
+CREATE FUNCTION bump() RETURNS void LANGUAGE sql AS 'UPDATE people SET city = city WHERE id = 0';
+CREATE FUNCTION guard() RETURNS bool IMMUTABLE LANGUAGE plpgsql AS
+  $$BEGIN RAISE LOG 'guard was called'; RETURN pg_try_advisory_lock(2); END$$;
+CREATE VIEW guarded AS SELECT guard(); RESET ROLE; ANALYZE
+"""
+FAILING = "SELECT twice(id) FROM people WHERE id = 7"
+BY_NAME = "SELECT id, now() FROM people WHERE now() > '2000-01-01' ORDER BY city, name LIMIT 7"
+CHANGING = "SELECT shown(n) FROM counter"
+SLOW = "SELECT id FROM orders WHERE md5(initcap(code)) = md5('C77')"
+SLOW_CHANGE = "UPDATE orders SET code = code WHERE buyer = 7"
+COMPARED = f"""
+{FAILING}; {BY_NAME}; {CHANGING}; {SLOW};
+SELECT * FROM people;
+SELECT * FROM people LIMIT 2;
+SELECT name FROM people ORDER BY city LIMIT 3 OFFSET 2;
+SELECT p.*, random(), clock_timestamp(), xmin FROM people p ORDER BY city;
+SELECT * FROM people a JOIN people b USING (city) ORDER BY 1 LIMIT 3;
+SELECT DISTINCT city, id / 4 FROM people ORDER BY city LIMIT 3;
+SELECT DISTINCT ON (city) id FROM people;
+SELECT id, city FROM people UNION ALL SELECT 0, 0 ORDER BY city LIMIT 4;
+SELECT city, array_agg(id), json_agg(p), sum(weight) FROM people p GROUP BY city;
+SELECT ARRAY(SELECT id FROM people), (SELECT name FROM people ORDER BY city LIMIT 1);
+SELECT id, row_number() OVER w, lag(id) OVER (w ORDER BY city) FROM people WINDOW w AS (PARTITION BY city);
+WITH few AS (SELECT id FROM people LIMIT 3) SELECT json_agg(t) FROM (SELECT * FROM few ORDER BY id) t;
+SELECT * FROM cities;
+SELECT id FROM people ORDER BY city LIMIT 1 FOR UPDATE SKIP LOCKED;
+SELECT oid, relname FROM pg_class WHERE relname = 'people';
+SELECT version(), pg_backend_pid(), current_timestamp;
+PREPARE one (int) AS SELECT weight FROM people WHERE id = $1; EXECUTE one (3)"""
+PLANNED = [
+    SLOW_CHANGE,
+    "SELECT pg_advisory_lock(1)",
+    "SELECT nextval('counter_id_seq')",
+    "SELECT bump()",
+    "INSERT INTO carts VALUES (1)",
+    "WITH gone AS (DELETE FROM people WHERE id = 0 RETURNING id) SELECT * FROM gone",
+]
+NOT_COMPARED = {
+    "SELECT id FROM people ORDER BY random()": "the answer depends on chance",
+    "SELECT count(*) FROM pg_class": "the answer describes the server",
+    "TABLE carts": "it reads rows that have not followed: shop.carts",
+}
+PLANTED = """
+SET search_path = shop; DROP FUNCTION twice; DROP INDEX by_code, by_buyer; DROP VIEW cities;
+ALTER TABLE people ALTER name TYPE text COLLATE "C";
+CREATE VIEW cities AS SELECT city, string_agg(name, ',') AS names, now() AS seen FROM people GROUP BY city;
+GRANT SELECT ON cities TO ann; CREATE OR REPLACE FUNCTION shown(int) RETURNS int LANGUAGE sql AS 'SELECT $1 - 1'
+"""
+
+
+@pytest.fixture
+def source(programs):
+    running = start_postgres(
+        "wal_level = logical",
+        "fsync = off",
+        "logging_collector = on",
+        "log_destination = 'stderr,csvlog,jsonlog'",
+        "log_filename = 'all.log'",
+        "log_line_prefix = '%t:%r:%u@%d:[%p]:'",
+        programs=programs,
+    )
+    yield running
+    running.stop()
+
+
+def logs_of(source):
+    """The three files, once the collector has written all that was logged so far."""
+    files = [source.folder / "data/log" / f"all.{suffix}" for suffix in ("log", "csv", "json")]
+    mark = f"mark {files[0].stat().st_size}"
+    with psycopg.connect(source.dsn) as connection:
+        connection.execute(f"DO $$BEGIN RAISE LOG '{mark}'; END$$")
+    until(lambda: all(mark in file.read_text() for file in files))
+    return files
+
+
+@contextmanager
+def writing(dsn):
+    done = threading.Event()
+
+    def write():
+        with psycopg.connect(dsn, autocommit=True) as connection:
+            while not done.wait(0.005):
+                connection.execute("UPDATE shop.counter SET n = n + 1")
+
+    with ThreadPoolExecutor(1) as thread:
+        writer = thread.submit(write)
+        try:
+            yield
+        finally:
+            done.set()
+        writer.result()
+
+
+def test_a_faithful_copy_has_no_findings_and_planted_differences_are_found(source, programs, fresh):
+    fresh.start()
+    migrate = ["migrate", source.dsn, "--host", fresh.advertised]
+    with psycopg.connect(source.dsn, autocommit=True) as old:
+        old.execute(SCHEMA)
+        moved = command(*migrate, "--pg-dump", programs / "pg_dump")
+        assert moved.returncode == 0, moved.stderr
+        empty = command(*migrate, "--rehearse", logs_of(source)[0])
+        assert (empty.returncode, "the log has no statements" in empty.stderr) == (2, True)
+        old.execute("ALTER ROLE ann SET log_statement = 'all'")
+    with psycopg.connect(source.dsn, user="ann", autocommit=True) as application:
+        for text in (COMPARED, *PLANNED, *NOT_COMPARED, "TABLE guarded", "LISTEN news", "SET TIME ZONE 'Asia/Tokyo'"):
+            application.execute(text)
+        application.execute("SELECT %s + %s, %s + %s", [1, 2, date(2020, 1, 1), timedelta(1)])
+    log = logs_of(source)[0]
+
+    with writing(source.dsn), psycopg.connect(fresh.dsn, autocommit=True) as new:
+        faithful = command(*migrate, "--rehearse", log, "--json")
+        assert faithful.returncode == 0, faithful.stdout + faithful.stderr
+        report = json.loads(faithful.stdout)
+        assert {one["statement"]: one["detail"] for one in report["not_compared"]} == NOT_COMPARED
+        assert (report["kinds"]["planned"], report["kinds"]["parsed"], report["notes"]) == (len(PLANNED), 2, [])
+        new.execute(PLANTED)
+        planted = command(*migrate, "--rehearse", log)
+
+    assert planted.returncode == 1, planted.stderr
+    failing, *differing, slow, slow_change, _ = planted.stdout.split("\n\n")
+    assert failing == f"Fails (1 call): {FAILING}\n  42883: function twice(integer) does not exist"
+    assert {one.splitlines()[0] for one in differing} == {
+        f"Answers otherwise (1 call): {text}" for text in (BY_NAME, CHANGING)
+    }
+    assert slow.startswith(f"Much slower (1 call): {SLOW}")
+    assert slow.endswith("would help: CREATE INDEX by_code ON shop.orders USING btree (md5(initcap(code)))")
+    assert "CREATE INDEX by_buyer" in slow_change
+    assert logs_of(source)[0].read_text().count("LOG:  guard was called") == 1
+    with psycopg.connect(source.dsn) as old:
+        assert not old.execute("SELECT FROM pg_replication_slots WHERE temporary").fetchall()
+        assert old.execute("SELECT last_value FROM shop.counter_id_seq").fetchone() == (1,)
+
+
+def test_all_formats_and_ways_of_logging_give_the_same_samples(source):
+    value = 'it\'s, $2 = \'x\'\n\t"é"\r\nLOG:  statement: SELECT 1'
+    for options in ("log_statement=all -c log_duration=on", "log_min_duration_statement=0 -c log_error_verbosity=verbose"):
+        for database in ("shardforge", "template1"):
+            with psycopg.connect(source.dsn, dbname=database, options=f"-c {options}") as application:
+                application.execute('SET LOCAL search_path = "A b", public')
+                application.execute("SELECT %s::text,\n\t%s::int, %b", [value, None, 7])
+                application.commit()
+                with application.cursor("named") as cursor:
+                    cursor.execute("SELECT abs(%s)", [-1]).fetchall()
+    with closing(Server("the source", source.dsn)) as server:
+        for log in logs_of(source):
+            kinds = read(server, [log], 3, lambda *_: None).kinds.values()
+            assert [(kind.calls, *sample[:4]) for kind in kinds for sample in kind.samples.values()][1:] == [
+                (2, "SELECT $1::text,\n\t$2::int, $3", (value, None, "7"), "shardforge", (("search_path", '"A b", public'),)),
+                (2, "SELECT abs($1)", ("-1",), "shardforge", ()),
+            ], log
