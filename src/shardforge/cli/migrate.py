@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from shardforge.cli import rehearse as rehearsal
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, with_remote
 from shardforge.errors import DatabaseError, QueryError
@@ -32,6 +33,10 @@ def migrate(
     skip_errors: Annotated[bool, typer.Option("--skip-errors", help="Leave behind what cannot be made.")] = False,
     pg_dump: Annotated[Path | None, typer.Option(exists=True, help="A pg_dump as new as the source.")] = None,
     reverse_dsn: Annotated[str | None, typer.Option(help="How the source connects here, if not as you do.")] = None,
+    rehearse: rehearsal.Logs = None,
+    as_json: rehearsal.AsJson = False,
+    samples: rehearsal.Samples = rehearsal.SAMPLES,
+    query_timeout: rehearsal.Timeout = rehearsal.TIMEOUT_SECONDS,
 ) -> None:
     """Move a live PostgreSQL database here. An interrupted run goes on where it was."""
     import psycopg
@@ -41,13 +46,20 @@ def migrate(
 
     if check and (finish or reverse):
         raise typer.BadParameter("--check changes nothing, so it goes with neither --finish nor --reverse")
+    if rehearse and (check or finish or reverse):
+        raise typer.BadParameter("--rehearse goes with no other step of a move")
+    if as_json and not rehearse:
+        raise typer.BadParameter("--json goes only with --rehearse")
     try:
         with closing(Server("the source", source)) as old:
             if check:
                 _check(old, pg_dump)
                 return
             name = database or ("" if dsn else old.connection.info.dbname)
-            with closing(_target(remote.dsn(dsn), name, creates=not (finish or reverse))) as new:
+            with closing(_target(remote.dsn(dsn), name, creates=not (finish or reverse or rehearse))) as new:
+                if rehearse:
+                    rehearsal.run(old, new, rehearse, samples, query_timeout, as_json=as_json)
+                    return
                 move = Move(old, new, typer.echo, skip_errors=skip_errors)
                 if finish or reverse:
                     _switch(move, reverse_dsn, finish=finish, reverse=reverse)

@@ -167,8 +167,11 @@ def test_a_faithful_copy_has_no_findings_and_planted_differences_are_found(sourc
 
 
 def test_all_formats_and_ways_of_logging_give_the_same_samples(source):
-    value = 'it\'s, $2 = \'x\'\n\t"é"\r\nLOG:  statement: SELECT 1'
-    for options in ("log_statement=all -c log_duration=on", "log_min_duration_statement=0 -c log_error_verbosity=verbose"):
+    value = "it's, $2 = 'x'\n\t\"é\"\r\nLOG:  statement: SELECT 1"
+    for options in (
+        "log_statement=all -c log_duration=on",
+        "log_min_duration_statement=0 -c log_error_verbosity=verbose",
+    ):
         for database in ("shardforge", "template1"):
             with psycopg.connect(source.dsn, dbname=database, options=f"-c {options}") as application:
                 application.execute('SET LOCAL search_path = "A b", public')
@@ -180,6 +183,12 @@ def test_all_formats_and_ways_of_logging_give_the_same_samples(source):
         for log in logs_of(source):
             kinds = read(server, [log], 3, lambda *_: None).kinds.values()
             assert [(kind.calls, *sample[:4]) for kind in kinds for sample in kind.samples.values()][1:] == [
-                (2, "SELECT $1::text,\n\t$2::int, $3", (value, None, "7"), "shardforge", (("search_path", '"A b", public'),)),
+                (
+                    2,
+                    "SELECT $1::text,\n\t$2::int, $3",
+                    (value, None, "7"),
+                    "shardforge",
+                    (("search_path", '"A b", public'),),
+                ),
                 (2, "SELECT abs($1)", ("-1",), "shardforge", ()),
             ], log

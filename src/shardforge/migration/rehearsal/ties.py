@@ -34,7 +34,9 @@ def is_ordered(select: Node) -> bool:
 def _reads_in_order(select: Node) -> bool:
     match select.get("fromClause"):
         case [{"RangeSubselect": {"subquery": {"SelectStmt": inner}}}]:
-            return "groupClause" not in select and not trees.find(select.get("targetList"), "over") and is_ordered(inner)
+            return (
+                "groupClause" not in select and not trees.find(select.get("targetList"), "over") and is_ordered(inner)
+            )
     return False
 
 

@@ -134,7 +134,9 @@ class Trial:
             return ""
         steady = [value for value in self._outputs if not self._varies(value)]
         traits = self._traits.of(self._select | {"targetList": steady} if self._select else self._tree)
-        if Trait.SERVER in traits or any(one.name.startswith(("pg_catalog.", "information_schema.")) for one in relations):
+        if Trait.SERVER in traits or any(
+            one.name.startswith(("pg_catalog.", "information_schema.")) for one in relations
+        ):
             return "the answer describes the server"
         keys = [key["SortBy"]["node"] for key in self._select.get("sortClause", ())]
         aliases = {target["ResTarget"].get("name") for target in self._select.get("targetList", ())}
