@@ -37,6 +37,15 @@ DEFAULT_CTYPE = "C.UTF-8"
 """The LC_CTYPE of new databases: Unicode's letters are letters."""
 
 
+class NotNull(msgspec.Struct, frozen=True):
+    """The NOT NULL of a column as a constraint. A `local` one stays when the table's parents lose theirs."""
+
+    name: str
+    validated: bool = True
+    no_inherit: bool = False
+    local: bool = True
+
+
 class Column(msgspec.Struct, frozen=True):
     """One column. `id` is PostgreSQL's attnum: 1 or more, never reused after a drop."""
 
@@ -49,7 +58,7 @@ class Column(msgspec.Struct, frozen=True):
     identity: str = ""
     """'a' GENERATED ALWAYS, 'd' BY DEFAULT AS IDENTITY, '' none."""
     generated: str | None = None
-    """Expression of a GENERATED ALWAYS AS (...) STORED column."""
+    """Expression of a GENERATED ALWAYS AS (...) column."""
     dropped: bool = False
     hidden: bool = False
     """The rowid of a table without a primary key: not in SELECT *."""
@@ -58,6 +67,20 @@ class Column(msgspec.Struct, frozen=True):
     collation: str = ""
     domain: int = 0
     """The domain that it is of, or the array over one; `type_oid` and `typmod` are then those below it."""
+    virtual: bool = False
+    """Whether `generated` is computed when the column is read. Stored rows then have NULL in its place."""
+    not_null_constraint: NotNull | None = None
+
+    @property
+    def never_stores_null(self) -> bool:
+        """Whether every stored row has a value here. A NOT NULL that is NOT VALID holds only for new rows."""
+        constraint = self.not_null_constraint
+        return self.not_null and not self.virtual and (constraint is None or constraint.validated)
+
+    @property
+    def passes_not_null(self) -> bool:
+        """Whether the column is NOT NULL in the table's children too."""
+        return self.not_null and not (self.not_null_constraint and self.not_null_constraint.no_inherit)
 
 
 class ForeignKey(msgspec.Struct, frozen=True):
@@ -81,6 +104,7 @@ class ForeignKey(msgspec.Struct, frozen=True):
     """The columns that ON DELETE SET NULL or SET DEFAULT sets; (): all."""
     parent: int = 0
     """The foreign key of the partitioned table that it came with."""
+    enforced: bool = True
 
 
 class Check(msgspec.Struct, frozen=True):
@@ -91,6 +115,7 @@ class Check(msgspec.Struct, frozen=True):
     expression: str
     validated: bool = True
     no_inherit: bool = False
+    enforced: bool = True
 
 
 class Sharding(msgspec.Struct, frozen=True):
@@ -222,6 +247,14 @@ class Table(msgspec.Struct, frozen=True):
     def is_view(self) -> bool:
         """Whether this table stands in for a view (`View.as_table`)."""
         return not self.indexes
+
+    def constraint_names(self) -> set[str]:
+        """The names that its constraints have stored."""
+        names = {index.name for index in self.indexes if index.constraint}
+        names.update(check.name for check in self.checks)
+        names.update(key.name for key in self.foreign_keys)
+        names.update(column.not_null_constraint.name for column in self.columns if column.not_null_constraint)
+        return names
 
     def stored(self) -> tuple[object, ...]:
         """The fields that decide how rows are stored and read."""

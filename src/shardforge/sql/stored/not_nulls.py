@@ -1,0 +1,81 @@
+"""NOT NULL as a constraint with a name, as PostgreSQL 18 has it.
+
+A column stores a `NotNull` only if it was made by a form of 18, or in a database that tells 18. Any other NOT NULL gets
+the name and the origin that 18 would have given it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from shardforge.sql.catalog.descriptors import Column, NotNull, Table, fields_of
+from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.stored.chosen_names import object_names
+
+
+class NotNullConstraint(NamedTuple):
+    """The NOT NULL of a column. `parents` counts the tables from which it is inherited."""
+
+    column: Column
+    name: str
+    validated: bool
+    no_inherit: bool
+    local: bool
+    parents: int
+
+    def stored(self) -> NotNull:
+        """The constraint as its column keeps it."""
+        return NotNull(self.name, self.validated, self.no_inherit, self.local)
+
+    def definition(self) -> str:
+        """The constraint as a clause."""
+        text = f"NOT NULL {quote_identifier(self.column.name)}"
+        return text + " NO INHERIT" * self.no_inherit + " NOT VALID" * (not self.validated)
+
+
+def names_all_not_nulls(catalog: CatalogSnapshot) -> bool:
+    """Whether every NOT NULL is a constraint with a name. Programs for older versions give such names to CHECKs."""
+    return catalog.database.postgresql_version >= 18
+
+
+def parents_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
+    """The tables that a table inherits from, or the one that it is a partition of."""
+    oids = (table.bound.parent,) if table.bound else table.inheritance.parents if table.inheritance else ()
+    return [parent for parent in map(catalog.table_by_id, oids) if parent is not None]
+
+
+def not_nulls(
+    catalog: CatalogSnapshot, table: Table, parents: Sequence[Table] | None = None
+) -> list[NotNullConstraint]:
+    """The NOT NULL constraints of a table, in the order of its columns. A table that is being made names `parents`."""
+    inherited: dict[str, list[str]] = {}
+    for parent in parents_of(catalog, table) if parents is None else parents:
+        for above in not_nulls(catalog, parent):
+            if not above.no_inherit:
+                inherited.setdefault(above.column.name, []).append(above.name)
+    taken = table.constraint_names()
+    found = []
+    for column in fields_of(table):
+        if column.not_null:
+            names = inherited.get(column.name, [])
+            own = column.not_null_constraint
+            if own is None:
+                name = next((name for name in names if name not in taken), "") or free_name(table, column, taken)
+                own = NotNull(name, local=not names)
+                taken.add(name)
+            local = own.local or not names
+            found.append(NotNullConstraint(column, own.name, own.validated, own.no_inherit, local, len(names)))
+    return found
+
+
+def not_null_named(catalog: CatalogSnapshot, table: Table, name: str) -> NotNullConstraint | None:
+    """The NOT NULL that a statement means by the name of a constraint."""
+    found = next((one for one in not_nulls(catalog, table) if one.name == name), None)
+    return found if found and (found.column.not_null_constraint or names_all_not_nulls(catalog)) else None
+
+
+def free_name(table: Table, column: Column, taken: set[str]) -> str:
+    """The name of a NOT NULL that was written without one."""
+    return next(name for name in object_names(table.name, column.name, "not_null") if name not in taken)
