@@ -153,6 +153,8 @@ def with_rights(catalog: CatalogSnapshot, old: Descriptor | None, new: Descripto
         return new
     if old is None:
         return _begun(catalog, new) if new.acl is None and catalog.database.default_acls else new
+    if new.acl is None and old.acl is not None:  # a statement writes its new object again, from its own copy
+        new = replace(new, acl=old.acl)
     if old.owner == new.owner:
         return new
     made, version = new, catalog.database.postgresql_version
