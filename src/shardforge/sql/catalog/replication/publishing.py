@@ -84,9 +84,7 @@ def published(catalog: CatalogSnapshot, publication: Publication, table: Table) 
     listed = {entry.table: entry for entry in publication.tables}
     schemas = {entry.schema for entry in publication.schemas}
     named = [
-        one
-        for one in _lineage(catalog, table)
-        if publication.all_tables or one.id in listed or one.schema_id in schemas
+        one for one in lineage(catalog, table) if publication.all_tables or one.id in listed or one.schema_id in schemas
     ]
     if not named:
         return None
@@ -139,7 +137,7 @@ def _names(table: Table, attnums: tuple[int, ...]) -> set[str]:
     return {column.name for column in table.columns if column.id in attnums}
 
 
-def _lineage(catalog: CatalogSnapshot, table: Table | None) -> Iterator[Table]:
+def lineage(catalog: CatalogSnapshot, table: Table | None) -> Iterator[Table]:
     """A table, and those that it is a partition of, upwards."""
     while table is not None:
         yield table

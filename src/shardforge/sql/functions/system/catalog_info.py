@@ -186,6 +186,7 @@ def pg_get_statisticsobjdef_expressions(context: EvalContext, oid: int) -> Array
 _register("pg_relation_is_publishable", "relation_is_publishable")
 _register("pg_get_replica_identity_index", "replica_identity_index")
 _register("pg_get_publication_tables", "publication_tables")
+_register("pg_get_publication_tables_16", "tables_of_publications")
 _register("pg_get_partkeydef", "get_partkeydef")
 _register("pg_get_partition_constraintdef", "get_partition_constraintdef")
 _register("pg_partition_ancestors", "partition_ancestors")

@@ -3,8 +3,16 @@
 from __future__ import annotations
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.replication.descriptors import Publication
-from shardforge.sql.catalog.replication.publishing import identity_index, is_publishable, tables_of
+from shardforge.sql.catalog.replication.publishing import (
+    Published,
+    identity_index,
+    is_publishable,
+    lineage,
+    sent_columns,
+    tables_of,
+)
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.indexes import vector
@@ -28,12 +36,28 @@ class PublishedTables:
 
     def publication_tables(self, name: str) -> list[tuple[int, Array | None, str | None]]:
         """The tables of a publication, with their column lists and row filters. Raises: 42704."""
+        return [self._row_of(one) for one in self._published_by(name)]
+
+    def tables_of_publications(self, names: Array) -> list[tuple[int, int, Array | None, str | None]]:
+        """The same for several publications, with their oids. A partition that is sent as its ancestor is left out."""
+        found = [one for name in each(names.elements) for one in self._published_by(name)]
+        shown = {one.shown.id for one in found}
+        return [
+            (one.publication.id, *self._row_of(one))
+            for one in each(found)
+            if not any(above.id in shown for above in lineage(self.snapshot, one.shown) if above is not one.shown)
+        ]
+
+    def _published_by(self, name: str) -> list[Published]:
         publication = self.snapshot.objects.named(Publication, 0, name)
         if publication is None:
             raise QueryError(f'publication "{name}" does not exist', "42704")
-        return [
-            (table.id, vector(list(listed.columns)) if listed.columns else None, listed.condition)
-            if listed is not None
-            else (table.id, None, None)
-            for _, table, listed in tables_of(self.snapshot, publication)
-        ]
+        return tables_of(self.snapshot, publication)
+
+    def _row_of(self, published: Published) -> tuple[int, Array | None, str | None]:
+        """From version 16 on the columns are always listed. A subscriber would otherwise expect generated ones."""
+        _, table, listed = published
+        columns = [] if listed is None else list(listed.columns)
+        if self.snapshot.database.postgresql_version >= 16:
+            columns = [column.id for column in sent_columns(table, listed)]
+        return table.id, vector(columns) if columns else None, None if listed is None else listed.condition

@@ -33,8 +33,16 @@ _COMMAND: Final = re.compile(
 _TOKEN: Final = re.compile(r"""'(?:[^']|'')*+'|"(?:[^"]|"")*+"|[\w/$]++|\S""")
 _POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
 _OLD_OPTIONS: Final = {"EXPORT_SNAPSHOT": "export", "NOEXPORT_SNAPSHOT": "nothing", "USE_SNAPSHOT": "use"}
-_STREAM_OPTIONS: Final = ("proto_version", "publication_names", "binary", "messages", "streaming", "two_phase")
-_VERSION_MAX: Final = 3
+_STREAM_OPTIONS: Final = (
+    "proto_version",
+    "publication_names",
+    "binary",
+    "messages",
+    "streaming",
+    "two_phase",
+    "origin",
+)
+_VERSION_MAX: Final = 4
 _TEXT_MAX: Final = 100_000
 _IDENTITY: Final = tuple(
     OutputColumn(ColumnId(-1 - place), name, oids.INT4 if name == "timeline" else oids.TEXT)
@@ -146,7 +154,9 @@ async def _create(session: Session, words: _Words) -> Outcome:
         snapshot = _OLD_OPTIONS.get(word, snapshot)
     options = words.options()
     snapshot = options.pop("snapshot", snapshot)
-    if options.keys() - {"two_phase"} or snapshot not in _OLD_OPTIONS.values():
+    if _is_on(options, "failover"):
+        raise unsupported("a slot with FAILOVER", hint="Every slot outlives the loss of a node.")
+    if options.keys() - {"two_phase", "failover"} or snapshot not in _OLD_OPTIONS.values():
         raise QueryError("unrecognized option or value of CREATE_REPLICATION_SLOT", "22023")
     if (snapshot == "use") != session.in_block and snapshot != "nothing":
         where = "must be called inside" if snapshot == "use" else "must not be called inside"
@@ -185,6 +195,8 @@ def _publications(session: Session, options: dict[str, str]) -> list[str]:
     """The names of the publications that a stream's options ask for. Raises: 22023, 0A000, 42704."""
     for name in options.keys() - _STREAM_OPTIONS:
         raise QueryError(f"unrecognized pgoutput option: {name}", "22023")
+    if options.get("origin", "any").lower() != "any":
+        raise unsupported("an origin other than any", hint="A change does not keep where it came from.")
     version = options.get("proto_version", "0")
     if version not in map(str, range(1, _VERSION_MAX + 1)):
         raise QueryError(
