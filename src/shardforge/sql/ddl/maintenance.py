@@ -77,7 +77,7 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
         if "analyze" in given or not is_vacuum:
             locked = await _locked(ddl, table, word, skips="skip_locked" in given, named=bool(node.get("rels")))
             if locked is not None:
-                await analyze(ddl, locked, columns.get(table.id, ()))
+                await _analyze(ddl, locked, columns.get(table.id, ()))
     return word
 
 
@@ -112,7 +112,7 @@ async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool
     return None
 
 
-async def analyze(ddl: Ddl, locked: Table, names: Sequence[str]) -> None:
+async def _analyze(ddl: Ddl, locked: Table, names: Sequence[str]) -> None:
     """Store new statistics of a table. `names`: the columns that get new ones; none stands for all."""
     transaction, renewer = ddl.transaction, ddl.ctx.renewer
     transaction.begin_statement()

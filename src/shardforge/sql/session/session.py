@@ -24,6 +24,8 @@ from shardforge.scheduler.yielding import preemptible, takes_long
 from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
@@ -31,6 +33,7 @@ from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session import temporary
 from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.commands import dispatch
+from shardforge.sql.session.commands.ddl_context import SessionDdl
 from shardforge.sql.session.cursors import cursor_over, end_cursors, returned
 from shardforge.sql.session.info.introspection import Introspection
 from shardforge.sql.session.instance import Instance
@@ -48,6 +51,7 @@ from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import commit, on_commit, readiness, shared_snapshots
+from shardforge.sql.session.transaction.read_only import refusal
 from shardforge.sql.session.transaction.savepoint import Savepoints
 from shardforge.sql.session.transaction.timeout import TransactionTimer
 from shardforge.txn.coordinator import Transaction
@@ -251,6 +255,14 @@ class Session(SessionState):
         if self.savepoints:
             raise QueryError("cannot export a snapshot from a subtransaction", "25001")
         return shared_snapshots.export(self, await self.transaction().read_timestamp())
+
+    async def restore_statistics(self, arguments: list[tuple[int, Any]], *, of_column: bool) -> bool:
+        """Carry out pg_restore_attribute_stats or pg_restore_relation_stats."""
+        if self.read_only:
+            raise refusal("a restore of statistics")
+        ddl = Ddl(SessionDdl(self))
+        with self.transaction().as_of_now():
+            return await (restore_column(ddl, arguments) if of_column else restore_relation(ddl, arguments))
 
     async def finish_implicit(self) -> None:
         """Commit the implicit transaction, if no BEGIN has been given."""

@@ -12,6 +12,8 @@ from collections.abc import Callable, Sequence
 from itertools import accumulate
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from shardforge import keys
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.catalog.statistics import ColumnStatistics, value_codec
@@ -90,6 +92,29 @@ def column_statistics(
         common_values=tuple(stored((originals[token],)) for token in common),
         histogram_values=tuple(stored((originals[token],)) for token in bounds),
     )
+
+
+def with_common_values(found: ColumnStatistics, shares: Sequence[tuple[Any, float]]) -> ColumnStatistics:
+    """The statistics with the common values of another server, each with its share."""
+    if not keys.can_be_key(found.type_oid):
+        return found
+    key, stored = _key_encoder(found.type_oid), value_codec(found.type_oid).encode
+    kept = sorted((pair for pair in each(shares) if _is_short(stored(pair[:1]))), key=lambda pair: -pair[1])
+    return replace(
+        found,
+        common_keys=tuple(key((value,)) for value, _ in kept),
+        common_values=tuple(stored((value,)) for value, _ in kept),
+        common_shares=tuple(share for _, share in kept),
+    )
+
+
+def with_bounds(found: ColumnStatistics, bounds: Sequence[Any]) -> ColumnStatistics:
+    """The statistics with the histogram of another server, which may have ordered the values otherwise."""
+    if not _has_histogram(found.type_oid):
+        return found
+    key, stored = _key_encoder(found.type_oid), value_codec(found.type_oid).encode
+    kept = sorted(((value,) for value in each(bounds) if _is_short(stored((value,)))), key=key)
+    return replace(found, histogram_keys=tuple(map(key, kept)), histogram_values=tuple(map(stored, kept)))
 
 
 def _is_short(token: Any) -> bool:
