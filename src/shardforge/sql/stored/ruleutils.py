@@ -18,12 +18,14 @@ from shardforge.errors import unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.range_calls import is_constructor
+from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION, STORED_NEWER
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
 from shardforge.sql.catalog.typenames import REGCLASS_CONSTANT, STORED_DOMAIN, stored_cast, stored_field
+from shardforge.sql.stored.json_syntax import JsonSyntax
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import STORED_RANGE, is_array, output_function, type_by_oid
 from shardforge.sql.types.registry import format_type as plain_format
@@ -42,6 +44,12 @@ def format_type(oid: int, typmod: int = -1) -> str:
         dimensions = f"({typmod})" if typmod >= 0 else ""  # of these types only vector has a modifier
         return f"{STORED_EXTENSION}{element or oid}{dimensions}{'[]' if element else ''}"
     return plain_format(oid, typmod)
+
+
+def _returned_type(oid: int, typmod: int, domain: int) -> str:
+    if domain % 2:
+        return f"{STORED_DOMAIN}{domain - 1}_{type_by_oid(oid).element}[]"
+    return f"{STORED_DOMAIN}{domain}_{oid}" if domain else format_type(oid, typmod)
 
 
 @cache
@@ -160,6 +168,8 @@ class _Printer:
                 return f"({self.show(e.arg)} COLLATE {collation})"
             case tree.RowCompare():
                 return f"(ROW({self._list(e.left)}) {e.op} ROW({self._list(e.right)}))"
+            case _ if isinstance(e, JsonExpression):
+                return JsonSyntax(self.show, _returned_type).text(e)
             case _:
                 raise unsupported("this kind of expression in a stored definition")
 

@@ -98,9 +98,11 @@ def _kinds_called(node: Any) -> set[str]:
     """The kinds of functions that an expression calls, subqueries left out: a aggregate, w window, s of sets."""
     if isinstance(node, list):
         return {kind for item in node for kind in _kinds_called(item)}
-    if not isinstance(node, dict) or "SubLink" in node:
+    if not isinstance(node, dict) or "SubLink" in node or "JsonArrayQueryConstructor" in node:
         return set()
     found = {kind for value in node.values() for kind in _kinds_called(value)}
+    if (aggregate := node.get("JsonArrayAgg") or node.get("JsonObjectAgg")) is not None:
+        found.add("w" if "over" in aggregate["constructor"] else "a")
     call = node.get("FuncCall")
     if call is not None:
         *schema, name = (part["String"]["sval"] for part in call["funcname"])

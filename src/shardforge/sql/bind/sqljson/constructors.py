@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Final
 
 from shardforge.sql.bind.dispatch import bind, bind_instead, binds, location_of
@@ -66,6 +67,8 @@ def _aggregate(scope: Scope, node: Node, stem: str, args: list[Expression]) -> E
     def make(oid: int) -> Expression:
         name = ("pg_catalog", f"{type_name(scope, oid)}_{ending}")
         found = find_function(scope, name, arguments.types, arguments, location)
+        if found.row.proname == "json_object_agg":  # it has the errors of PostgreSQL 15
+            found = replace(found, row=found.row._replace(proname="json_objectagg"))
         return (bind_window_call if "over" in call else bind_aggregate)(scope, call, found, arguments, location)
 
     return _constructed(scope, call, args, make)

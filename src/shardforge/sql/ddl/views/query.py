@@ -151,6 +151,8 @@ class NameResolver:
             return node
         if "RangeVar" in node:
             return {"RangeVar": self._relation(node["RangeVar"])}
+        if len(node) == 1 and (spelling := self._uses.spellings.get(id(*node.values()))) is not None:
+            return self.visit(spelling[1])
         if id(node) in self._uses.row_functions:
             return self._row_function(node)
         if "ColumnRef" in node:

@@ -62,14 +62,14 @@ def _array(result: int, arg_types: tuple[int, ...], _result_type: int, *, strict
 
 
 def _object(
-    result: int, arg_types: tuple[int, ...], _result_type: int, *, strict: bool, unique: bool
+    result: int, arg_types: tuple[int, ...], _result_type: int, *, strict: bool, unique: bool, of_15: bool
 ) -> AggregateImplementation:
     key_type, make = arg_types[0], member_maker(arg_types[1], result)
     is_text = result == oids.JSON
 
     def step(state: _State, key: Any, value: Any) -> _State:
-        if key is None:  # PostgreSQL 16 has brought the variants, and another error for json
-            raise null_key() if is_text and (strict or unique) else QueryError("field name must not be null", "22023")
+        if key is None:
+            raise null_key() if is_text and not of_15 else QueryError("field name must not be null", "22023")
         state.has_rows = True
         name = key_text(state.settings, key_type, key)
         if unique:
@@ -93,5 +93,6 @@ for _name, _oid in (("json", oids.JSON), ("jsonb", oids.JSONB)):
         implements_aggregate(f"{_name}_agg{_strict}")(partial(_array, _oid, strict=bool(_strict)))
         for _unique in ("", "_unique"):
             implements_aggregate(f"{_name}_object_agg{_unique}{_strict}")(
-                partial(_object, _oid, strict=bool(_strict), unique=bool(_unique))
+                partial(_object, _oid, strict=bool(_strict), unique=bool(_unique), of_15=not (_strict or _unique))
             )
+implements_aggregate("json_objectagg")(partial(_object, oids.JSON, strict=False, unique=False, of_15=False))
