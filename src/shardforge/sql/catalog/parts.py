@@ -20,15 +20,21 @@ def changed_keys(old: Mapping[Any, object], new: Mapping[Any, object]) -> list[A
     return [*compress(new, map(is_not, new.values(), map(old.get, new))), *(old.keys() - new.keys())]
 
 
+def column_oid(relation_oid: int, column_id: int) -> int:
+    """A stable oid for a column's row in pg_attrdef, and for its NOT NULL in pg_constraint. Neither stores one."""
+    return 0x4000_0000 | (relation_oid * 1601 + column_id) % 0x3FFF_FFFF
+
+
 class Parts:
     """The parts of all objects in one snapshot. Those of unchanged objects are taken from another snapshot's."""
 
-    __slots__ = ("_holders", "constraints", "owned_sequences", "row_types", "sequences", "triggers")
+    __slots__ = ("_holders", "constraints", "not_nulls", "owned_sequences", "row_types", "sequences", "triggers")
 
     def __init__(
         self, relations: Mapping[int, Table | View | Sequence], domains: Iterable[Domain], other: Parts | None
     ) -> None:
         self.constraints: dict[int, tuple[Holder, Constraint]] = other.constraints.copy() if other else {}
+        self.not_nulls: dict[int, Table] = other.not_nulls.copy() if other else {}
         self.triggers: dict[int, tuple[Table | View, Trigger]] = other.triggers.copy() if other else {}
         self.row_types: dict[int, Table | View] = other.row_types.copy() if other else {}
         """Relations by the oid of their row type, and by the oid of its array type."""
@@ -60,6 +66,7 @@ class Parts:
             yield from ((self.triggers, trigger.oid, (holder, trigger)) for trigger in holder.triggers)
             if isinstance(holder, Table):
                 yield from ((self.constraints, oid, (holder, one)) for oid, one in _constraints(holder))
+                yield from ((self.not_nulls, column_oid(holder.id, c.id), holder) for c in holder.columns if c.not_null)
 
     def _place_sequences(self, changed: list[Sequence]) -> None:
         """Renew the entries of the columns that own or owned these sequences."""

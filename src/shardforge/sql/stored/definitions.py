@@ -26,6 +26,7 @@ from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.stored.expressions import bind_stored, columns_of
+from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.stored.printer import pretty_text
 from shardforge.sql.stored.shown import Reader
 
@@ -242,6 +243,8 @@ class Definitions:
 
     def constraint(self, oid: int, *, pretty: bool = False) -> str | None:
         """The clause of the constraint with an oid."""
+        if (not_null := not_null_by_oid(self._snapshot, oid)) is not None:
+            return not_null[1].definition()
         found = self._snapshot.parts.constraints.get(oid)
         if found is None:
             _, trigger = self._snapshot.parts.triggers.get(oid, (None, None))  # it has the oid of its constraint

@@ -41,7 +41,7 @@ def pg_stats(ctx: VirtualContext) -> Iterator[Record]:
         reads_all = access is None or "r" in rights_of(table, access.roles)
         for column in table.columns:
             granted = reads_all or (access is not None and "r" in column_rights(table, column.id, access.roles))
-            if granted and not column.hidden and _is_known(found.columns.get(column.id)):
+            if granted and not (column.hidden or column.virtual) and _is_known(found.columns.get(column.id)):
                 record = _record(ctx, table, table.name, column.name, found.columns[column.id], found.rows)
                 yield record | {"starelid": table.id, "staattnum": column.id}
         if access is None or (reads_all and access.owns(table)):  # an index has no rights but its owner's

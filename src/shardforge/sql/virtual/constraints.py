@@ -11,6 +11,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.pgdata import btree_operators
+from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, kept_rows_of
 from shardforge.sql.virtual.relations import visible_indexes
@@ -23,6 +24,8 @@ def _constraint(schema: int, **fields: Any) -> Record:
         "connamespace": schema,
         "condeferrable": False,
         "condeferred": False,
+        "conenforced": True,
+        "conperiod": False,
         "convalidated": True,
         "conrelid": 0,
         "contypid": 0,
@@ -41,7 +44,7 @@ def _constraint(schema: int, **fields: Any) -> Record:
 
 @kept_rows_of("pg_constraint", by_relation=True)
 def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
-    """The keys, checks and foreign keys of tables, and constraint triggers."""
+    """The keys, checks, foreign keys and NOT NULLs of tables, and constraint triggers."""
     for table in ctx.snapshot.tables():
         for index in visible_indexes(table):
             if index.constraint:
@@ -50,6 +53,7 @@ def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
             yield _check(table, check, _parent_has(ctx.snapshot, table, check))
         for key in table.foreign_keys:
             yield _foreign_key(ctx.snapshot, table, key)
+        yield from _not_nulls(ctx.snapshot, table)
     for relation in ctx.snapshot.triggered():
         for trigger in relation.triggers:
             if trigger.constraint:
@@ -128,10 +132,27 @@ def _check(table: Table, check: Check, inherited: bool) -> Record:
         conislocal=descent.local,
         coninhcount=descent.parents,
         connoinherit=check.no_inherit,
+        conenforced=check.enforced,
         convalidated=check.validated,
         conkey=Array(tuple(sorted(used))) if used else None,
         conbin=check.expression,
     )
+
+
+def _not_nulls(snapshot: CatalogSnapshot, table: Table) -> Iterator[Record]:
+    for oid, found in listed_not_nulls(snapshot, table).items():
+        yield _constraint(
+            table.schema_id,
+            conrelid=table.id,
+            oid=oid,
+            conname=found.name,
+            contype="n",
+            conislocal=found.local,
+            coninhcount=found.parents,
+            connoinherit=found.no_inherit,
+            convalidated=found.validated,
+            conkey=Array((found.column.id,)),
+        )
 
 
 def referenced_index(target: Table, columns: tuple[int, ...]) -> Index | None:
@@ -164,6 +185,7 @@ def _foreign_key(snapshot: CatalogSnapshot, table: Table, key: ForeignKey) -> Re
         contype="f",
         condeferrable=key.deferrable,
         condeferred=key.initially_deferred,
+        conenforced=key.enforced,
         convalidated=key.validated,
         conindid=0 if index is None else index.id,
         confrelid=key.target,

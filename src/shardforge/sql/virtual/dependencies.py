@@ -12,11 +12,13 @@ from shardforge.sql.catalog.grants import AccessList
 from shardforge.sql.catalog.named_objects import ExtendedStatistics, SearchConfiguration
 from shardforge.sql.catalog.object_names import dictionaries_of, objects_named
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS
+from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routine_parts import Uses
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.typenames import relations_named, routines_named, type_below
 from shardforge.sql.stored.definitions import columns_in
+from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
@@ -46,7 +48,6 @@ from shardforge.sql.virtual.relations import (
     TABLES,
     TRIGGER,
     TYPE,
-    default_oid,
     live,
     meaning,
     rewrite_oid,
@@ -271,7 +272,7 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
         text = column.generated if column.generated is not None else column.default
         if text is None or column.dropped:
             continue
-        oid = default_oid(table.id, column.id)
+        oid = column_oid(table.id, column.id)
         yield _depends(ATTRDEF, oid, CLASS, table.id, "a", refsub=column.id)
         for used in relations_named(text):
             yield _depends(ATTRDEF, oid, CLASS, used, "n")
@@ -291,6 +292,8 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
             if own_oid(part.collation):
                 yield _depends(owner_class, owner, COLLATION, own_oid(part.collation), "n")
         yield from _calls(ctx, owner_class, owner, " ".join(texts))
+    for oid, not_null in listed_not_nulls(ctx.snapshot, table).items():
+        yield _depends(CONSTRAINT, oid, CLASS, table.id, "a", refsub=not_null.column.id)
     for check in table.checks:
         for column_id in sorted(columns_in(table, check.expression)) or (0,):
             yield _depends(CONSTRAINT, check.oid, CLASS, table.id, "a", refsub=column_id)

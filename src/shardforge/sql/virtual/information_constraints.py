@@ -12,6 +12,7 @@ from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.definitions import Definitions, columns_of_check
+from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.base import Record, kept_rows_of
 from shardforge.sql.virtual.constraints import referenced_index
@@ -36,10 +37,11 @@ def _place(ctx: VirtualContext, table: Table, prefix: str) -> Record:
     }
 
 
-def _not_null(table: Table) -> Iterator[tuple[str, Column]]:
+def _not_null(ctx: VirtualContext, table: Table) -> Iterator[tuple[str, Column]]:
+    names = {one.column.id: one.name for one in listed_not_nulls(ctx.snapshot, table).values()}
     for column in table.columns:
         if column.not_null and not column.dropped and not column.hidden:
-            yield f"{table.schema_id}_{table.id}_{column.id}_not_null", column
+            yield names.get(column.id, f"{table.schema_id}_{table.id}_{column.id}_not_null"), column
 
 
 @kept_rows_of("table_constraints", INFORMATION, by_relation=True)
@@ -66,16 +68,22 @@ def table_constraints(ctx: VirtualContext) -> Iterator[Record]:
                     "initially_deferred": yes_no(index.initially_deferred),
                 }
         for check in table.checks:
-            yield {**common, "constraint_name": check.name, "constraint_type": "CHECK"}
+            yield {
+                **common,
+                "constraint_name": check.name,
+                "constraint_type": "CHECK",
+                "enforced": yes_no(check.enforced),
+            }
         for key in table.foreign_keys:
             yield {
                 **common,
                 "constraint_name": key.name,
                 "constraint_type": "FOREIGN KEY",
+                "enforced": yes_no(key.enforced),
                 "is_deferrable": yes_no(key.deferrable),
                 "initially_deferred": yes_no(key.initially_deferred),
             }
-        for name, _ in _not_null(table):
+        for name, _ in _not_null(ctx, table):
             yield {**common, "constraint_name": name, "constraint_type": "CHECK"}
 
 
@@ -140,7 +148,7 @@ def check_constraints(ctx: VirtualContext) -> Iterator[Record]:
         for check in table.checks:
             clause = Printed(_clause, table, check.expression)
             yield {**place, "constraint_name": check.name, "check_clause": clause}
-        for name, column in _not_null(table):
+        for name, column in _not_null(ctx, table):
             yield {**place, "constraint_name": name, "check_clause": f"{column.name} IS NOT NULL"}
 
 
@@ -178,7 +186,12 @@ def _usages(ctx: VirtualContext) -> Iterator[tuple[Table, str, Table, tuple[int,
 @kept_rows_of("constraint_column_usage", INFORMATION, by_relation=True)
 def constraint_column_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The columns that constraints are about."""
-    for owner, name, table, ids in _usages(ctx):
+    not_nulls = [
+        (table, one.name, table, (one.column.id,))
+        for table in ctx.snapshot.tables()
+        for one in listed_not_nulls(ctx.snapshot, table).values()
+    ]
+    for owner, name, table, ids in (*_usages(ctx), *not_nulls):
         names = {c.id: c.name for c in table.columns}
         for column_id in ids:
             yield {

@@ -24,11 +24,13 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.inheritance import OWN
 from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
+from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import SEQUENCE_COLUMNS, VirtualContext
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS, CatalogSnapshot
 from shardforge.sql.stored.chosen_names import column_labels
+from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.registry import find_type
 from shardforge.sql.types.values import Array
@@ -86,11 +88,6 @@ def live(relation: Table | View) -> list[Column]:
 def visible_indexes(table: Table) -> list[Index]:
     """The indexes that have a name: not the hidden row number's."""
     return [index for index in table.indexes if index.name]
-
-
-def default_oid(relation_oid: int, column_id: int) -> int:
-    """A stable oid for a column's pg_attrdef row, which has none of its own here."""
-    return 0x4000_0000 | (relation_oid * 1601 + column_id) % 0x3FFF_FFFF
 
 
 def rewrite_oid(view_oid: int) -> int:
@@ -326,16 +323,18 @@ def _column(snapshot: CatalogSnapshot, relation: Table | View | CompositeType, c
         fields["attcollation"] = collation_oid(collation, column.type_oid)
     known = find_type(column.type_oid)
     is_array = known is not None and known.category == "A" and known.length == -1
+    # An older pg_dump would take a virtual column's expression for a default, and could not restore old NULLs.
+    is_18, constraint = snapshot.database.postgresql_version >= 18, column.not_null_constraint
     return _attribute(
         relation.id,
         column.id,
         column.name,
         column.type_oid,
         atttypmod=-1 if column.domain else column.typmod,
-        attnotnull=column.not_null,
+        attnotnull=column.not_null and (is_18 or constraint is None or constraint.validated),
         atthasdef=column.default is not None or column.generated is not None,
         attidentity=column.identity,
-        attgenerated="s" if column.generated is not None else "",
+        attgenerated="" if column.generated is None else "v" if column.virtual and is_18 else "s",
         atthasmissing=column.missing is not None,
         attndims=1 if is_array and (not column.domain or column.domain % 2) else 0,
         **fields,
@@ -405,7 +404,7 @@ def pg_attrdef(ctx: VirtualContext) -> Iterator[Record]:
             text = column.generated if column.generated is not None else column.default
             if text is not None and not column.dropped:
                 yield {
-                    "oid": default_oid(table.id, column.id),
+                    "oid": column_oid(table.id, column.id),
                     "adrelid": table.id,
                     "adnum": column.id,
                     "adbin": text,
@@ -525,8 +524,9 @@ def relation_comments(ctx: VirtualContext) -> Iterator[Record]:
             oids = {i.name: i.constraint_oid for i in relation.indexes if i.constraint}
             oids |= {c.name: c.oid for c in relation.checks}
             oids |= {k.name: k.oid for k in relation.foreign_keys}
-            for name, text in relation.constraint_comments.items():
-                yield from _described(oids[name], CONSTRAINT, text)
+            oids |= {one.name: oid for oid, one in listed_not_nulls(ctx.snapshot, relation).items()}
+            for name, oid in oids.items():
+                yield from _described(oid, CONSTRAINT, relation.constraint_comments.get(name))
             for policy in relation.policies:
                 yield from _described(policy.oid, POLICY, policy.comment)
     for _, rule in ruled(ctx.snapshot):

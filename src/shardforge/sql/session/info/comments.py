@@ -7,6 +7,7 @@ from typing import Final
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.large_objects import tables_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.virtual.relations import system_descriptions
 
@@ -72,7 +73,7 @@ def comment_on(snapshot: CatalogSnapshot, oid: int, catalog: str | None) -> str 
 
 
 def _constraint_comment(snapshot: CatalogSnapshot, oid: int) -> str | None:
-    found = snapshot.parts.constraints.get(oid)
+    found = snapshot.parts.constraints.get(oid) or not_null_by_oid(snapshot, oid)
     if found is None:
         return None
     holder, part = found

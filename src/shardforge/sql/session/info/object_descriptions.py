@@ -14,15 +14,17 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import CompositeType, Sequence, Table, View
 from shardforge.sql.catalog.object_names import WORDS, object_by_id, object_name
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
+from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.integers import regoperator_text
 from shardforge.sql.types.registry import UNNAMED
 from shardforge.sql.types.textsearch_names import PARSER, TEMPLATES
 from shardforge.sql.virtual.functions import LANGUAGES
 from shardforge.sql.virtual.indexes import METHODS, families
-from shardforge.sql.virtual.relations import default_oid, rewrite_oid
+from shardforge.sql.virtual.relations import rewrite_oid
 
 _METHOD_NAMES: Final = {oid: name for name, oid in ACCESS_METHODS.items()} | {oid: name for oid, name, _, _ in METHODS}
 _NEW_OBJECTS: Final = {"r": "relations", "S": "sequences", "f": "functions", "T": "types", "n": "schemas"}
@@ -70,7 +72,8 @@ def _column(catalog: ObjectNames, oid: int, number: int) -> str | None:
 
 def _constraint(catalog: ObjectNames, oid: int) -> str | None:
     parts = catalog.snapshot.parts
-    found = parts.constraints.get(oid) or parts.triggers.get(oid)  # a constraint trigger has its constraint's oid
+    # A constraint trigger has its constraint's oid.
+    found = parts.constraints.get(oid) or parts.triggers.get(oid) or not_null_by_oid(catalog.snapshot, oid)
     if found is None:
         return None
     holder, part = found
@@ -81,7 +84,7 @@ def _constraint(catalog: ObjectNames, oid: int) -> str | None:
 def _default(catalog: ObjectNames, oid: int) -> str | None:
     for table in catalog.snapshot.tables():
         for column in table.columns:
-            if default_oid(table.id, column.id) == oid:
+            if column_oid(table.id, column.id) == oid:
                 return f"default value for {_column(catalog, table.id, column.id)}"
     return None
 
