@@ -21,7 +21,7 @@ from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_boolean, co
 from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Scope, Shared
-from shardforge.sql.bind.sqljson.mutability import is_mutable
+from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.ddl.context import Ddl, Node
@@ -85,6 +85,7 @@ def predicate(ddl: Ddl, table: Table, node: Node) -> str:
     expression = _bind_node(ddl, table, node, "index_predicate")
     _require_boolean(ddl, expression, node, "WHERE")
     _require_immutable(_planned(ddl, expression), "functions in index predicate must be marked IMMUTABLE")
+    check_indexable(expression)
     return expression_text(expression, column_names(table))
 
 
@@ -101,6 +102,7 @@ def index_key(ddl: Ddl, table: Table, node: Node) -> tuple[int, str | None, int]
     if isinstance(expression, tree.ColumnRef):
         return expression.column, None, expression.type
     _require_immutable(_planned(ddl, expression), "functions in index expression must be marked IMMUTABLE")
+    check_indexable(expression)
     return 0, expression_text(expression, column_names(table)), expression.type
 
 

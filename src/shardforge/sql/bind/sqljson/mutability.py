@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.bind.expressions.coercion import category
-from shardforge.sql.bind.tree import Const
+from shardforge.sql.bind import walk
+from shardforge.sql.bind.expressions.coercion import category, element_of
+from shardforge.sql.bind.tree import Const, Expression
 from shardforge.sql.bind.tree.sqljson import JsonConstructor, JsonQuery, JsonTest
 from shardforge.sql.functions.json.jsonpath_datetime import KINDS, METHOD_KINDS, has_zone
 from shardforge.sql.types import oids
@@ -26,15 +28,37 @@ def is_mutable(node: Any) -> bool:
             return any(_has_mutable_text(arg.type) for arg in args)
         case JsonTest(arg=arg):
             return arg.type == oids.BYTEA
-        case JsonQuery(path=Const(value=None)):
-            return False
-        case JsonQuery(path=Const(value=path), variables=variables):
-            if any(one.arg.type not in KINDS and _has_mutable_text(one.arg.type) for one in variables):
-                return True
-            search = _ZoneSearch({one.name: one.arg.type for one in reversed(variables)})
-            search.zones(path.root, _NO_MOMENT)
-            return search.needs_zone
-    return isinstance(node, JsonQuery)
+        case JsonQuery(variables=variables):
+            as_texts = {one.arg.type for one in variables} - KINDS.keys()
+            return any(map(_has_mutable_text, as_texts)) or _searched(node)[0]
+    return False
+
+
+def check_indexable(expression: Expression) -> None:
+    """Raises: 0A000 for a query function whose result is converted by the settings or the catalog.
+
+    PostgreSQL takes it for immutable. Here an index entry is found by computing it again, so it would be left behind.
+    """
+    for node in walk.nodes(expression):
+        if not isinstance(node, JsonQuery):
+            continue
+        oid = element_of(node.type) or node.type
+        writes_moment = node.result.function == "JSON_VALUE" and _searched(node)[1]
+        if node.result.domain or oid in KINDS or _has_mutable_text(oid) or writes_moment:
+            raise QueryError(
+                f"an index on {node.result.function} whose result depends on settings or the catalog is not supported",
+                "0A000",
+                hint="Put the value into a stored generated column, and index that.",
+            )
+
+
+def _searched(query: JsonQuery) -> tuple[bool, bool]:
+    """Whether the query's path may use the time zone, and whether it may select a date or a time."""
+    if not isinstance(query.path, Const):
+        return True, True
+    search = _ZoneSearch({one.name: one.arg.type for one in reversed(query.variables)})
+    has_moments = query.path.value is not None and bool(search.zones(query.path.value.root, _NO_MOMENT))
+    return search.needs_zone, has_moments
 
 
 def _has_mutable_text(oid: int) -> bool:
