@@ -52,6 +52,8 @@ _SPELLINGS: Final = (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_DOMAIN,
 _NAMED: Final = re.compile(rf"(?:{'|'.join(map(re.escape, _SPELLINGS))})(\d+)(?:_\d+)?")
 _OPERATOR: Final = re.compile(rf"OPERATOR\({re.escape(STORED_EXTENSION)}(\d+)\.([^)]+)\)")
 REGCLASS_CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::regclass")
+_READ_AS_JSON: Final = ("json_array", "json_exists", "json_query", "json_value")
+"""A call of a user's function needs quotes around these names, or it could be read as SQL/JSON."""
 _ROUTINE: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_\d+")
 _NEWER: Final = re.compile(rf"{re.escape(STORED_NEWER)}(\d+)")
 _CONSTANT: Final = re.compile(r"(?<!')'([^']*)'::float8(\[\])?::" + re.escape(STORED_ENUM) + r"(\d+)")
@@ -129,7 +131,8 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
 
     def called(match: re.Match[str]) -> str:
         known = catalog.routines.get(int(match[1]))
-        return match[0] if known is None else routine_name(known.routine, catalog, search_path)
+        name = match[0] if known is None else routine_name(known.routine, catalog, search_path)
+        return f'"{name}"' if name in _READ_AS_JSON else name
 
     def newer(match: re.Match[str]) -> str:
         row = pgdata.proc_by_oid(int(match[1]))

@@ -237,7 +237,7 @@ _PRIVILEGES: Final = {
     "CreateRoleStmt": "role options stmt_type=ROLESTMT_(ROLE|USER|GROUP)",
     "DropOwnedStmt": f"roles {_BEHAVIOR}",
     "DropRoleStmt": "roles missing_ok",
-    "GrantRoleStmt": "granted_roles grantee_roles is_grant opt grantor",
+    "GrantRoleStmt": "granted_roles grantee_roles is_grant opt grantor:RoleSpec",
     "GrantStmt": f"is_grant objtype objects privileges grantees grant_option grantor:RoleSpec {_BEHAVIOR}"
     " targtype=ACL_TARGET_(OBJECT|ALL_IN_SCHEMA|DEFAULTS)",
     "ReassignOwnedStmt": "roles newrole:RoleSpec",

@@ -15,7 +15,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.parse.libpg_query import SyntaxFailure
 
 _ENDINGS: Final = "array|arrayagg|exists|objectagg|query|table|value"
-KEYWORD: Final = re.compile(f"json_(?:{_ENDINGS})", re.IGNORECASE | re.ASCII)
+_KEYWORD: Final = re.compile(f"json_(?:{_ENDINGS})", re.IGNORECASE | re.ASCII)
 _MASK: Final = "json$"
 _MASKED: Final = re.compile(rf'"json\$(?=(?:{_ENDINGS})")'.encode())
 _TOKEN: Final = re.compile(
@@ -30,7 +30,7 @@ def parsed_with_names(
     text: str, failure: SyntaxFailure, parse: Callable[[bytes], bytes | SyntaxFailure]
 ) -> bytes | SyntaxFailure:
     """The tree of a text that has failed, if masks help. Otherwise the failure that lies furthest in the text."""
-    if len(text) > _TEXT_MAX or KEYWORD.search(text) is None or _MASK in text.lower():
+    if len(text) > _TEXT_MAX or _KEYWORD.search(text) is None or _MASK in text.lower():
         return failure
     for _ in range(_WORK_MAX // len(text)):
         at = _keyword_at(text, failure.position - 1) if failure.message.startswith("syntax error") else None
@@ -52,7 +52,7 @@ def _keyword_at(text: str, error: int) -> int | None:
     last = None
     for token in _TOKEN.finditer(text):
         yield_point()
-        own = token.start() if KEYWORD.fullmatch(token[0]) else None
+        own = token.start() if _KEYWORD.fullmatch(token[0]) else None
         if token.start() >= error:
             return next((at for at in (own, last, *calls[-1:]) if at is not None), None)
         if token[0] == "(":

@@ -113,7 +113,7 @@ class Definitions:
         text = self.expression(table, part.expression, pretty=pretty)
         head = text.partition("(")[0]
         is_call = text.endswith(")") and all(name.isidentifier() for name in head.replace('"', "").split("."))
-        return text if is_call else f"({text})"
+        return text if is_call and head not in ("JSON_ARRAY", "JSON_OBJECT") else f"({text})"
 
     def index(self, table: Table, index: Index, *, pretty: bool = False, qualified: bool = True) -> str:
         """CREATE INDEX as a statement."""

@@ -105,7 +105,8 @@ class JsonSyntax:
             parts.append("OMIT QUOTES" if node.omits_quotes else "KEEP QUOTES")
         for behavior, clause in ((node.on_empty, "ON EMPTY"), (node.on_error, "ON ERROR")):
             if behavior.words == "DEFAULT":
-                parts.append(f"DEFAULT {self.show(behavior.value)} {clause}")
+                value = "NULL::unknown" if behavior.value.type == oids.UNKNOWN else self.show(behavior.value)
+                parts.append(f"DEFAULT {value} {clause}")
             elif behavior.words not in ("NULL", "FALSE"):
                 parts.append(f"{behavior.words} {clause}")
         return " ".join(parts)

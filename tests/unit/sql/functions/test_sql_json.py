@@ -57,7 +57,7 @@ async def test_an_index_serves_a_query_function_unless_its_keys_could_change() -
         query = "SELECT id FROM t WHERE json_value(doc, '$.n' RETURNING int) = 7 AND doc IS JSON OBJECT"
         plan = "\n".join(line for (line,) in await run(session, f"EXPLAIN {query}"))
         assert "using by_n" in plan
-        assert "(doc IS JSON OBJECT)" in plan
+        assert "(t.doc IS JSON OBJECT)" in plan
         assert await run(session, query) == [(7,)]
         for rest in ("'$' RETURNING timestamptz", "'$' RETURNING d", "'$' RETURNING date[]", "'$.datetime()'"):
             assert (await failure(session, f"CREATE INDEX ON t (json_value(doc, {rest}))")).sqlstate == "0A000"
