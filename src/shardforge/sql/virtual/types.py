@@ -347,5 +347,6 @@ def pg_collation(ctx: VirtualContext) -> Iterator[Record]:
             "collcollate": None if is_icu else found.locale,
             "collctype": found.ctype,
             "colliculocale": found.locale if is_icu else None,
+            "colllocale": found.locale if is_icu else None,
             "collversion": found.library,
         }
