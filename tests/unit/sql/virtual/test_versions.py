@@ -88,6 +88,39 @@ async def test_version_15_shows_only_privileges_that_it_knows() -> None:
         assert (await run_text(session, asked))[0] == [["{ann=arwdDxt/shardforge}", "f", "f", "0"]]
 
 
+async def test_the_owners_code_does_not_run_with_the_search_path_of_a_maintainer() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(
+            session,
+            """CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+                AS $$ BEGIN RAISE WARNING '%', current_setting('search_path'); RETURN $1; END $$;
+            CREATE MATERIALIZED VIEW m AS SELECT f(a) AS a FROM generate_series(1, 1) a; CREATE INDEX i ON m (f(a));
+            CREATE ROLE ann IN ROLE pg_maintain; SET ROLE ann; CLUSTER m USING i""",
+        )
+        for text in ("REFRESH MATERIALIZED VIEW m", "REINDEX TABLE m", "REINDEX INDEX CONCURRENTLY i", "ANALYZE m"):
+            session.notices.clear()
+            await run(session, text)
+            assert {notice.message for _, notice in session.notices} == {"pg_catalog, pg_temp"}, text
+
+
+async def test_newer_options_of_replication_are_obeyed_or_refused() -> None:
+    start = "START_REPLICATION SLOT s LOGICAL 0/0 (proto_version '4', streaming 'parallel', publication_names 'p', {})"
+    subscribe = "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1' PUBLICATION p WITH (connect = false, {})"
+    async with running_node(TRUSTING) as node, await Wire.connect(node, replication="database") as client:
+        session = session_of(node)
+        await tell(session, 18)
+        for option in ("origin = none", "failover", "run_as_owner = false"):
+            assert (await failure(session, subscribe.format(option))).sqlstate == "0A000"
+        await run(session, subscribe.format("streaming = parallel, run_as_owner = true"))
+        assert await run(session, "SELECT substream, suborigin FROM pg_subscription") == [("t", "any")]
+        await run(session, "CREATE PUBLICATION p")
+        await client.ask(query("CREATE_REPLICATION_SLOT s LOGICAL pgoutput (SNAPSHOT 'nothing', FAILOVER false)"))
+        assert (await client.ask(query(start.format("origin 'none'"))))[0].startswith("ERROR 0A000")
+        client.send(query(start.format("origin 'any'")))
+        assert (await client.read())[0] == b"W"
+
+
 async def test_the_planner_estimates_by_restored_statistics() -> None:
     place = "'schemaname', 'public', 'relname', 't'"
     async with running_node() as node:

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.session.state import SessionState
 
 _REFUSED: Final = {
@@ -33,6 +34,8 @@ def as_owner(session: SessionState, table: Table) -> Iterator[None]:
     mark, before, deferred = settings.mark(), settings.restricted, deferral.mark().length
     try:
         settings.restricted = True
+        if _only_maintains(session.access, table):  # or the user would choose the functions that the owner's code calls
+            settings.set("search_path", "pg_catalog, pg_temp", local=True)
         with settings.acting_as(session.catalog.role_by_id(table.owner)):
             session.context()  # names are looked up with the owner's rights
             yield
@@ -42,6 +45,12 @@ def as_owner(session: SessionState, table: Table) -> Iterator[None]:
         session.context()
     if deferral.mark().length > deferred:
         raise refusal("fire deferred trigger")
+
+
+def _only_maintains(access: Access | None, table: Table) -> bool:
+    return (
+        access is not None and access.maintains(table) and not any(map(access.owns, (table, access.catalog.database)))
+    )
 
 
 def check_statement(name: str, node: dict[str, Any]) -> None:
