@@ -155,3 +155,5 @@ SELECT jsonb_path_query('"1.5"', '$.integer()')
 SELECT '$.Date.decimal(+4, -2).TIME(3)'::jsonpath
 ---
 SELECT '$.decimal(1, 2, 3)'::jsonpath
+---
+SELECT id FROM docs WHERE doc ? 'm' AND json_exists(doc, 'strict $.m' ERROR ON ERROR)

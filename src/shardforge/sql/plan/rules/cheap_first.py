@@ -16,6 +16,7 @@ from typing import Any, Final
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree.sqljson import JsonQuery
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse
@@ -76,7 +77,14 @@ def _own_cost(node: Any, catalog: CatalogSnapshot) -> float:
             return 2.0
         case tree.RowCompare(left=left):
             return len(left)
-        case tree.DistinctTest() | tree.NullIf() | tree.MinMax() | tree.LengthCoercion() | tree.DomainCast():
+        case (
+            tree.DistinctTest()
+            | tree.NullIf()
+            | tree.MinMax()
+            | tree.LengthCoercion()
+            | tree.DomainCast()
+            | JsonQuery()
+        ):
             return 1.0
     return 0.0
 
