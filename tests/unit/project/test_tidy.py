@@ -156,7 +156,8 @@ PURE = (
 WAITING = {"asyncio", "time", "threading", "socket", "os", "logging"}
 
 NOT_RENUMBERED = {
-    "Grant": "rights options",
+    "Grant": "rights options explicit",
+    "Membership": "admin inherit may_set grantor",
     "DefaultPrivileges": "kind",
     "Trigger": "name timing events row columns arguments enabled old_table new_table constraint deferrable"
     " initially_deferred comment",

@@ -60,7 +60,9 @@ def _options(node: Node) -> dict[str, bool]:
 
 def _grantor(ddl: Ddl, spec: Node | None) -> str:
     """The role need not exist, because dumps name the first superuser of their own cluster."""
-    return "" if spec is None else str(spec.get("rolename") or ddl.role(spec).name)
+    if spec is None:
+        return ""
+    return str(spec["rolename"]) if spec["roletype"] == "ROLESPEC_CSTRING" else ddl.role(spec).name
 
 
 async def change_members(ddl: Ddl, group: Role, members: list[Node], change: MembershipChange) -> None:

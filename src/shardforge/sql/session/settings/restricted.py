@@ -48,9 +48,9 @@ def as_owner(session: SessionState, table: Table) -> Iterator[None]:
 
 
 def _only_maintains(access: Access | None, table: Table) -> bool:
-    return (
-        access is not None and access.maintains(table) and not any(map(access.owns, (table, access.catalog.database)))
-    )
+    if access is None or access.owns(table) or access.owns(access.catalog.database):
+        return False
+    return access.maintains(table)
 
 
 def check_statement(name: str, node: dict[str, Any]) -> None:
