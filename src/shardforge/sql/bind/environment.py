@@ -14,6 +14,10 @@ if TYPE_CHECKING:
     from shardforge.sql.bind.tree import Expression
 
 
+UNNAMED_SUBQUERY: Final = "unnamed_subquery"
+"""Messages and printed definitions give this name to a subquery in FROM that has no alias."""
+SUBQUERY_ALIAS: Final = "subquery_without_alias_"
+"""Stored text gives it this one and a number, so that its columns have qualified names."""
 USING_ALIAS: Final = "merged_by_using_"
 """The prefix of the aliases that USING clauses get in stored text. The deparser does not quote them."""
 
@@ -59,6 +63,8 @@ class NameUses:
     """The FROM item of each JoinExpr that has an alias."""
     merged: dict[int, tuple[Any, Any]] = field(default_factory=dict)
     """The JoinExpr of each column that USING merges from both sides."""
+    subquery_aliases: dict[int, str] = field(default_factory=dict)
+    """The alias that a RangeSubselect without one gets in stored text."""
     using_aliases: dict[int, str] = field(default_factory=dict)
     """The alias that a JoinExpr's USING needs, so that a merged column has a qualified name."""
 

@@ -17,7 +17,7 @@ from shardforge.sql.bind.expressions.rows import fields_of, relation_fields
 from shardforge.sql.bind.expressions.subscripts import subscript
 from shardforge.sql.bind.meanings import Referent
 from shardforge.sql.bind.missing import missing_column, missing_relation
-from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, VirtualItem
+from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, SubqueryItem, VirtualItem
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
 from shardforge.sql.bind.tables import XMAX, RowItem
 from shardforge.sql.bind.tree import Case, ColumnRef, Const, Expression, FieldSelect, NullTest, RowExpr, RowFact
@@ -409,6 +409,8 @@ def _written(scope: Scope, qualifier: list[str], visible: Visible, column: Range
         if "join_using_alias" in join:
             return [join["join_using_alias"]["aliasname"], column.name]
         return [uses.using_aliases.setdefault(id(join), f"{USING_ALIAS}{len(uses.using_aliases) + 1}"), column.name]
+    if visible.alias is None and isinstance(column.item, SubqueryItem) and column.item.stored_alias:
+        return [column.item.stored_alias, column.name]
     alias = visible.alias or column.item.alias
     if alias is None:
         return [column.name]

@@ -5,13 +5,13 @@ Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformFromClause, t
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
 
 from shardforge.sql.bind.dispatch import bind, location_of
-from shardforge.sql.bind.environment import NameUses
+from shardforge.sql.bind.environment import SUBQUERY_ALIAS, UNNAMED_SUBQUERY, NameUses
 from shardforge.sql.bind.expressions.casts import (
     ASSIGNMENT,
     choose_common_type,
@@ -128,7 +128,8 @@ def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
         if kind == "RangeSubselect":
             item = _bind_subselect(scope, inner)
             unqualified = not inner.get("qualified")  # the rows of a rule are no part of `*`
-            return item, [Visible(item.alias, item.columns, item, item.alias is not None, unqualified)]
+            alias = item.alias if "alias" in inner else None
+            return item, [Visible(alias, item.columns, item, alias is not None, unqualified)]
         if kind in ("RangeFunction", "JsonTable"):
             item = bind_json_table(scope, inner) if kind == "JsonTable" else bind_range_function(scope, inner)
             rename_columns(scope, item, inner.get("alias"))
@@ -271,7 +272,7 @@ def bind_view(scope: Scope, view: View, alias: str = "") -> Query:
         shared.env.search_path = path
 
 
-def _locked(scope: Scope, alias: str, query: Node) -> Node:
+def _locked(scope: Scope, alias: str | None, query: Node) -> Node:
     """The query of a subquery or view, which locks what the SELECT around it wants locked."""
     clauses = [
         {"LockingClause": {key: value for key, value in clause.items() if key != "lockedRels"}}
@@ -340,13 +341,6 @@ def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
     alias_node = node.get("alias")
     alias = None if alias_node is None else alias_node["aliasname"]
     lateral = bool(node.get("lateral"))
-    if alias is None:
-        raise scope.shared.error(
-            "subquery in FROM must have an alias",
-            "42601",
-            _opening(scope, node["subquery"]),
-            hint="For example, FROM (SELECT ...) [AS] foo.",
-        )
     before, clause = scope.lateral_active, scope.clause
     scope.lateral_active, scope.clause = lateral, "from_subselect"
     child = Scope(scope.shared, scope)
@@ -354,32 +348,18 @@ def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
         query = bind_query(child, _locked(scope, alias, node["subquery"]["SelectStmt"]))
     finally:
         scope.lateral_active, scope.clause = before, clause
-    item = SubqueryItem(scope.shared, query, alias)
+    item = SubqueryItem(scope.shared, query, alias or UNNAMED_SUBQUERY)
+    if alias is None:
+        item.unnamed = True
+        scope.hidden.add(UNNAMED_SUBQUERY)
+    if alias is None and scope.shared.env.names is not None:
+        made_up = scope.shared.env.names.subquery_aliases
+        item.stored_alias = made_up.setdefault(id(node), f"{SUBQUERY_ALIAS}{len(made_up) + 1}")
     item.aliased = True
     item.lateral = lateral
     rename_columns(scope, item, alias_node)
     _own(scope, item)
     return item
-
-
-def _opening(scope: Scope, query: Node) -> int | None:
-    """The position of the bracket before a subquery."""
-    places = [place for place in _locations(query) if place >= 0]
-    before = scope.shared.env.text.encode()[: min(places, default=0)]
-    found = before.rfind(b"(")
-    return found if found >= 0 else None
-
-
-def _locations(node: Any) -> Iterator[int]:
-    if isinstance(node, list):
-        for item in node:
-            yield from _locations(item)
-    elif isinstance(node, dict):
-        for key, value in node.items():
-            if key == "location":
-                yield value
-            else:
-                yield from _locations(value)
 
 
 # ---------------------------------------------------------------- joins

@@ -173,12 +173,16 @@ class VirtualItem(RangeItem):
 class SubqueryItem(RangeItem):
     """A subquery or view: its columns are the query's outputs, under their own ids."""
 
-    __slots__ = ("barrier", "query")
+    __slots__ = ("barrier", "query", "stored_alias", "unnamed")
 
     def __init__(self, shared: Shared, query: Query, alias: str | None) -> None:
         super().__init__(alias)
         self.query = query
         self.barrier = False
+        self.unnamed = False
+        """Whether it was written without an alias, so that no name means it."""
+        self.stored_alias = ""
+        """The alias that stored text makes up for a subquery that has none."""
         self.columns = [RangeColumn(o.name, o.type, o.typmod, self, o.table, o.attnum, o.column) for o in query.outputs]
 
     def build(self) -> Relation:

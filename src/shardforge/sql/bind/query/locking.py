@@ -93,7 +93,8 @@ def bind_locking(scope: Scope, clauses: list[Node], source: RangeItem | None) ->
             location = relation.get("location", 0)
             if "schemaname" in relation:
                 raise scope.shared.error(f"{word} must specify unqualified relation names", "42601", location)
-            found = [leaf for leaf in leaves if leaf.alias == relation["relname"]]
+            with_names = (leaf for leaf in leaves if not (isinstance(leaf, SubqueryItem) and leaf.unnamed))
+            found = [leaf for leaf in with_names if leaf.alias == relation["relname"]]
             if not found:
                 raise scope.shared.error(
                     f'relation "{relation["relname"]}" in {word} clause not found in FROM clause',

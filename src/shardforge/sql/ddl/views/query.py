@@ -169,6 +169,9 @@ class NameResolver:
             return {"sval": {"sval": self._uses.moments[id(node)][1]}}
         if "JoinExpr" in node:
             return {"JoinExpr": self._join(node["JoinExpr"])}
+        if id(node) in self._uses.subquery_aliases:
+            alias = {"aliasname": self._uses.subquery_aliases[id(node)]}
+            return {**node, "subquery": self.visit(node["subquery"]), "alias": alias}
         if id(node) in self._uses.steps:
             return self._field(node)
         if id(node) in self._uses.functions:

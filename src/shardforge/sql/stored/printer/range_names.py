@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shardforge.sql.bind import NameUses
+from shardforge.sql.bind.environment import SUBQUERY_ALIAS, UNNAMED_SUBQUERY
 from shardforge.sql.bind.meanings import Meanings, Referent
 from shardforge.sql.bind.query.from_items import RangeItem, SubqueryItem
 from shardforge.sql.bind.scope import Node, RangeColumn
@@ -130,6 +131,8 @@ class RangeNames:
             entry.alias = None if entry.alias in self.former_names else entry.alias
         elif isinstance(item, SubqueryItem):
             entry.own = [output.name for output in item.query.outputs]
+            if (entry.alias or "").startswith(SUBQUERY_ALIAS):
+                entry.alias = UNNAMED_SUBQUERY
         else:
             entry.own = [column.name for column in entry.bound]
         wanted = entry.alias or (item.alias if relation is None else relation.name)
