@@ -50,6 +50,8 @@ def translated(proc: int, known: Known, argument: Translated, zone: Zone, name: 
 
     `zone`: the session's. `name`: another function that it comes to here. Raises UnfitError.
     """
+    if any(isinstance(value, Interval) and value.infinity for value in known):
+        return None
     name = name or functions.names().get(proc, "")
     if name in _OF_LOCAL_TIME:
         name, moment = _OF_LOCAL_TIME[name]

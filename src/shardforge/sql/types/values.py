@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
 from functools import partial
 from json import JSONDecoder
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import key_set
@@ -28,6 +28,18 @@ class Interval(NamedTuple):
     months: int
     days: int
     micros: int
+
+    @property
+    def infinity(self) -> int:
+        """1 for infinity, -1 for -infinity, and 0 for a finite interval."""
+        return 1 if self == INTERVAL_INFINITY else -1 if self == INTERVAL_MINUS_INFINITY else 0
+
+
+INTERVAL_INFINITY: Final = Interval(2**31 - 1, 2**31 - 1, 2**63 - 1)
+INTERVAL_MINUS_INFINITY: Final = Interval(-(2**31), -(2**31), -(2**63))
+"""The infinities are the extremes of all fields, as in PostgreSQL. So keys, rows and comparisons need no other form."""
+INFINITE_MONTHS: Final = frozenset({INTERVAL_INFINITY.months, INTERVAL_MINUS_INFINITY.months})
+"""Arithmetic that runs for each row tests the months first, which spares it the call of `Interval.infinity`."""
 
 
 class TimeTz(NamedTuple):

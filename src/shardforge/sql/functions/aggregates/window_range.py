@@ -22,11 +22,12 @@ from shardforge.sql.functions.datetime.compare import moment_of_date
 from shardforge.sql.functions.datetime.intervals import interval_mi, interval_pl
 from shardforge.sql.functions.numbers.numeric import numeric_add, numeric_sub
 from shardforge.sql.types import oids
+from shardforge.sql.types.datetime.calendar import TIMESTAMP_INFINITY, TIMESTAMP_MINUS_INFINITY
 from shardforge.sql.types.datetime.interval_text import interval_total
 from shardforge.sql.types.datetime.text import timetz_sort_key
 from shardforge.sql.types.floats import float_sort_key
 from shardforge.sql.types.numeric import numeric_sort_key
-from shardforge.sql.types.values import Interval, TimeTz
+from shardforge.sql.types.values import INTERVAL_INFINITY, INTERVAL_MINUS_INFINITY, Interval, TimeTz
 
 Move = Callable[[EvalContext, Any, Any], Any]
 
@@ -80,6 +81,11 @@ _KEYS: dict[int, RangeKey] = {
         _micros,
     ),
 }
+_INFINITIES: dict[int, tuple[Any, Any]] = {
+    **dict.fromkeys((oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ), (TIMESTAMP_MINUS_INFINITY, TIMESTAMP_INFINITY)),
+    oids.INTERVAL: (INTERVAL_MINUS_INFINITY, INTERVAL_INFINITY),
+}
+"""The ends of the types whose arithmetic refuses infinity less infinity. Numbers give NaN instead."""
 
 
 class RangeBounds:
@@ -87,6 +93,7 @@ class RangeBounds:
 
     def __init__(self, type_oid: int) -> None:
         self._kind = _KEYS[type_oid]
+        self._infinities = _INFINITIES.get(type_oid)
         self._is_date = type_oid == oids.DATE
 
     def value(self, value: Any) -> Any:
@@ -105,6 +112,10 @@ class RangeBounds:
 
     def bound(self, context: EvalContext, value: Any, offset: Any, *, up: bool, low: bool) -> Any:
         """The key that lies `offset` above or below a value; `low`: rows at or above it are in the frame."""
+        if self._infinities is not None and offset == INTERVAL_INFINITY:
+            least, greatest = self._infinities
+            if value == (least if up else greatest):
+                return self._kind.key(least if low else greatest)
         moved = (self._kind.up if up else self._kind.down)(context, value, offset)
         if moved != moved and value == value and offset == offset:  # infinity less infinity: everything is within it
             return self._kind.key(type(value)("-inf" if low else "inf"))

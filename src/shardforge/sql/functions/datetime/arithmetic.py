@@ -31,9 +31,9 @@ from shardforge.sql.types.datetime.calendar import (
     is_timestamp_infinite,
     month_days,
 )
-from shardforge.sql.types.datetime.interval_text import interval_total
+from shardforge.sql.types.datetime.interval_text import infinite_interval, interval_total
 from shardforge.sql.types.datetime.timezone import Zone, session_zone
-from shardforge.sql.types.values import Interval, TimeTz
+from shardforge.sql.types.values import INFINITE_MONTHS, Interval, TimeTz
 
 
 def timestamp_out_of_range() -> QueryError:
@@ -98,9 +98,21 @@ def _months_later(days: int, months: int) -> int:
     return days_of(year, month, min(day, month_days(year, month))) * USECS_PER_DAY
 
 
+def _infinity_of(timestamp: int) -> int:
+    return (timestamp == TIMESTAMP_INFINITY) - (timestamp == TIMESTAMP_MINUS_INFINITY)
+
+
+def _infinitely_far(value: int, span: Interval) -> int:
+    if _infinity_of(value) == -span.infinity:
+        raise timestamp_out_of_range()
+    return TIMESTAMP_INFINITY if span.infinity > 0 else TIMESTAMP_MINUS_INFINITY
+
+
 @implements("timestamp_pl_interval")
 def timestamp_pl_interval(value: int, span: Interval) -> int:
     """timestamp + interval."""
+    if span.months in INFINITE_MONTHS and span.infinity:
+        return _infinitely_far(value, span)
     if is_timestamp_infinite(value):
         return value
     if span.months:
@@ -116,6 +128,8 @@ def timestamp_mi_interval(value: int, span: Interval) -> int:
 
 def add_in_zone(zone: Zone, value: int, span: Interval) -> int:
     """timestamptz + interval: months and days by the zone's calendar."""
+    if span.months in INFINITE_MONTHS and span.infinity:
+        return _infinitely_far(value, span)
     if is_timestamp_infinite(value):
         return value
     if span.months:
@@ -141,7 +155,7 @@ def timestamptz_mi_interval(ctx: EvalContext, value: int, span: Interval) -> int
 def timestamp_mi(a: int, b: int) -> Interval:
     """The time between two timestamps, in days and less."""
     if is_timestamp_infinite(a) or is_timestamp_infinite(b):
-        raise QueryError("cannot subtract infinite timestamps", "22008")
+        return infinite_interval(_infinity_of(a) - _infinity_of(b))
     return justify_hours(Interval(0, 0, a - b))
 
 
@@ -221,12 +235,16 @@ def timetzdate_pl(time: TimeTz, days: int) -> int:
 @implements("time_pl_interval")
 def time_pl_interval(time: int, span: Interval) -> int:
     """time + interval, around the clock."""
+    if span.infinity:
+        raise QueryError("cannot add infinite interval to time", "22008")
     return (time + span.micros) % USECS_PER_DAY
 
 
 @implements("time_mi_interval")
 def time_mi_interval(time: int, span: Interval) -> int:
     """time - interval, around the clock."""
+    if span.infinity:
+        raise QueryError("cannot subtract infinite interval from time", "22008")
     return (time - span.micros) % USECS_PER_DAY
 
 
@@ -239,13 +257,13 @@ def time_mi_time(a: int, b: int) -> Interval:
 @implements("timetz_pl_interval")
 def timetz_pl_interval(time: TimeTz, span: Interval) -> TimeTz:
     """timetz + interval, around the clock."""
-    return TimeTz((time.micros + span.micros) % USECS_PER_DAY, time.zone)
+    return TimeTz(time_pl_interval(time.micros, span), time.zone)
 
 
 @implements("timetz_mi_interval")
 def timetz_mi_interval(time: TimeTz, span: Interval) -> TimeTz:
     """timetz - interval, around the clock."""
-    return TimeTz((time.micros - span.micros) % USECS_PER_DAY, time.zone)
+    return TimeTz(time_mi_interval(time.micros, span), time.zone)
 
 
 @implements("interval_pl_time(interval,time without time zone)")
@@ -282,6 +300,8 @@ def _check_step(step: Interval) -> int:
     direction = interval_total(step)
     if not direction:
         raise QueryError("step size cannot equal zero", "22023")
+    if step.infinity:
+        raise QueryError("step size cannot be infinite", "22023")
     return direction
 
 
@@ -298,8 +318,12 @@ def generate_series_timestamp(start: int, stop: int, step: Interval) -> Iterator
 @implements("generate_series_timestamptz", context=True)
 def generate_series_timestamptz(ctx: EvalContext, start: int, stop: int, step: Interval) -> Iterator[int]:
     """Timestamps with time zone from start to stop, days and months by the session's zone."""
+    return series_in_zone(zone_of(ctx), start, stop, step)
+
+
+def series_in_zone(zone: Zone, start: int, stop: int, step: Interval) -> Iterator[int]:
+    """Timestamps with time zone from start to stop, days and months by a zone's calendar."""
     forward = _check_step(step) > 0
-    zone = zone_of(ctx)
     value = start
     while value <= stop if forward else value >= stop:
         yield value

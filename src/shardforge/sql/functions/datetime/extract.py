@@ -129,8 +129,10 @@ def _julian(fields: Fields, numeric: bool) -> Number:
 def _infinite(name: str, field: str, positive: bool, type_name: str, numeric: bool, zoned: bool) -> Number | None:
     if field not in _KNOWN and not (zoned and field in _ZONE_FIELDS):
         raise _refusal(name, field, type_name)
-    if field not in _GROWING:
-        return None
+    return _infinity(positive, numeric) if field in _GROWING else None
+
+
+def _infinity(positive: bool, numeric: bool) -> Number:
     text = "Infinity" if positive else "-Infinity"
     return Decimal(text) if numeric else float(text)
 
@@ -223,6 +225,7 @@ def _interval_field(field: str, value: Interval) -> _Scaled | None:
         "minute": minutes,
         "hour": hours,
         "day": value.days,
+        "week": truncated(value.days, 7),
         "month": months,
         "quarter": truncated(months, 3) + 1,
         "year": years,
@@ -240,12 +243,15 @@ def _interval_field(field: str, value: Interval) -> _Scaled | None:
     return None
 
 
-def _interval(name: str, value: Interval, numeric: bool) -> Number:
+def _interval(name: str, value: Interval, numeric: bool) -> Number | None:
     name = abridged(name).lower()
     field = find_field(name)
     found = _interval_field(field, value)
     if found is None:
         raise _refusal(name, field, _INTERVAL)
+    if value.infinity:
+        # The hours and days of an interval have no limit, unlike those of a timestamp.
+        return _infinity(value.infinity > 0, numeric) if field in _GROWING or field in ("hour", "day") else None
     return _numeric(found) if numeric else _double(found)
 
 

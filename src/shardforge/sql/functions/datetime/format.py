@@ -329,7 +329,7 @@ def timestamptz_to_char(ctx: EvalContext, value: int, template: str) -> str | No
 @implements("interval_to_char")
 def interval_to_char(value: Interval, template: str) -> str | None:
     """to_char of an interval, field by field."""
-    if not template:
+    if not template or value.infinity:
         return None
     years = truncated(value.months, MONTHS_PER_YEAR)
     months = value.months - years * MONTHS_PER_YEAR

@@ -24,10 +24,11 @@ from shardforge.sql.types.datetime.interval_text import (
     INT64,
     apply_interval_typmod,
     checked,
+    infinite_interval,
     interval_total,
     truncated,
 )
-from shardforge.sql.types.values import Interval
+from shardforge.sql.types.values import INFINITE_MONTHS, Interval
 
 for _name, _compare in (
     ("eq", operator.eq),
@@ -61,25 +62,31 @@ def interval_smaller(a: Interval, b: Interval) -> Interval:
 
 @implements("interval_finite")
 def interval_finite(value: Interval) -> bool:
-    """Every interval is finite."""
-    return True
+    """Whether an interval is finite."""
+    return not value.infinity
 
 
 @implements("interval_um")
 def interval_um(value: Interval) -> Interval:
     """Minus."""
+    if value.months in INFINITE_MONTHS and value.infinity:
+        return infinite_interval(-value.infinity)
     return checked(-value.months, -value.days, -value.micros)
 
 
 @implements("interval_pl")
 def interval_pl(a: Interval, b: Interval) -> Interval:
     """Plus, field by field."""
+    if (a.months in INFINITE_MONTHS or b.months in INFINITE_MONTHS) and (a.infinity or b.infinity):
+        return infinite_interval(a.infinity + b.infinity)
     return checked(a.months + b.months, a.days + b.days, a.micros + b.micros)
 
 
 @implements("interval_mi")
 def interval_mi(a: Interval, b: Interval) -> Interval:
     """Minus, field by field."""
+    if (a.months in INFINITE_MONTHS or b.months in INFINITE_MONTHS) and (a.infinity or b.infinity):
+        return infinite_interval(a.infinity - b.infinity)
     return checked(a.months - b.months, a.days - b.days, a.micros - b.micros)
 
 
@@ -115,6 +122,8 @@ def _cascade(months: float, days: float, micros: float) -> Interval:
 @implements("interval_mul")
 def interval_mul(value: Interval, factor: float) -> Interval:
     """Times a number."""
+    if value.infinity or math.isinf(factor):
+        return infinite_interval(interval_total(value) * factor)
     return _cascade(value.months * factor, value.days * factor, value.micros * factor)
 
 
@@ -129,6 +138,8 @@ def interval_div(value: Interval, divisor: float) -> Interval:
     """Divided by a number."""
     if divisor == 0:
         raise QueryError("division by zero", "22012")
+    if value.infinity:
+        return infinite_interval(value.infinity * math.inf / divisor)
     return _cascade(value.months / divisor, value.days / divisor, value.micros / divisor)
 
 
@@ -144,6 +155,8 @@ def _settle(upper: int, lower: int, size: int) -> tuple[int, int]:
 @implements("interval_justify_hours")
 def justify_hours(value: Interval) -> Interval:
     """24-hour periods become days."""
+    if value.infinity:
+        return value
     extra = truncated(value.micros, USECS_PER_DAY)
     days, micros = _settle(value.days + extra, value.micros - extra * USECS_PER_DAY, USECS_PER_DAY)
     return checked(value.months, days, micros)
@@ -152,6 +165,8 @@ def justify_hours(value: Interval) -> Interval:
 @implements("interval_justify_days")
 def justify_days(value: Interval) -> Interval:
     """30-day periods become months."""
+    if value.infinity:
+        return value
     extra = truncated(value.days, DAYS_PER_MONTH)
     months, days = _settle(value.months + extra, value.days - extra * DAYS_PER_MONTH, DAYS_PER_MONTH)
     return checked(months, days, value.micros)
@@ -160,6 +175,8 @@ def justify_days(value: Interval) -> Interval:
 @implements("interval_justify_interval")
 def justify_interval(value: Interval) -> Interval:
     """Justify both hours and days, and give all fields one sign."""
+    if value.infinity:
+        return value
     extra = truncated(value.micros, USECS_PER_DAY)
     micros = value.micros - extra * USECS_PER_DAY
     days = value.days + extra

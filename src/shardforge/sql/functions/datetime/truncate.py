@@ -10,7 +10,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import (
     checked_timestamp,
     local_of,
-    timestamp_out_of_range,
+    timestamp_mi,
     utc_of,
     zone_of,
 )
@@ -113,6 +113,8 @@ def interval_trunc(name: str, value: Interval) -> Interval:
     name = abridged(name).lower()
     unit = find_unit(name)
     if unit in _STEPS:
+        if value.infinity:
+            return value
         step = _STEPS[unit]
         return Interval(
             value.months,
@@ -123,7 +125,7 @@ def interval_trunc(name: str, value: Interval) -> Interval:
     if unit in _YEAR_STEPS:
         months = _YEAR_STEPS[unit] * MONTHS_PER_YEAR
     if months is not None:
-        return checked(truncated(value.months, months) * months, 0, 0)
+        return value if value.infinity else checked(truncated(value.months, months) * months, 0, 0)
     if unit == "week":
         raise not_supported(name, "interval", "Months usually have fractional weeks.")
     raise not_supported(name, "interval") if unit else not_recognized(name, "interval")
@@ -136,6 +138,8 @@ def date_bin(stride: Interval, source: int, origin: int) -> int:
         return source
     if is_timestamp_infinite(origin):
         raise QueryError("origin out of range", "22008")
+    if stride.infinity:
+        raise QueryError("timestamps cannot be binned into infinite intervals", "22008")
     if stride.months:
         raise QueryError("timestamps cannot be binned into intervals containing months or years", "0A000")
     size = stride.days * USECS_PER_DAY + stride.micros
@@ -150,7 +154,7 @@ def date_bin(stride: Interval, source: int, origin: int) -> int:
 def timestamp_age(a: int, b: int) -> Interval:
     """The calendar time from b to a, in years, months, days and less."""
     if is_timestamp_infinite(a) or is_timestamp_infinite(b):
-        raise timestamp_out_of_range()
+        return timestamp_mi(a, b)
     return _difference(a, b, 1) if a >= b else _difference(b, a, -1)
 
 
@@ -171,7 +175,7 @@ def _difference(later: int, earlier: int, sign: int) -> Interval:
 def timestamptz_age(ctx: EvalContext, a: int, b: int) -> Interval:
     """The calendar time from b to a as seen in the session's zone."""
     if is_timestamp_infinite(a) or is_timestamp_infinite(b):
-        raise timestamp_out_of_range()
+        return timestamp_mi(a, b)
     zone = zone_of(ctx)
     return timestamp_age(local_of(zone, a), local_of(zone, b))
 

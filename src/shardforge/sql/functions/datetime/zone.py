@@ -7,18 +7,22 @@ take the offset before it, ambiguous ones the offset after. Source: PostgreSQL 1
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from functools import lru_cache
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import (
+    add_in_zone,
     checked_timestamp,
     date_to_timestamp,
     local_of,
+    series_in_zone,
     timestamp_out_of_range,
     utc_of,
     zone_of,
 )
+from shardforge.sql.functions.datetime.intervals import interval_um
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.datetime import timezone as tz
 from shardforge.sql.types.datetime.calendar import (
@@ -88,6 +92,8 @@ def _move_timetz(time: TimeTz, offset: int) -> TimeTz:
 
 
 def _interval_offset(zone: Interval) -> int:
+    if zone.infinity:
+        raise QueryError(f'interval time zone "{format_interval(zone)}" must be finite', "22023")
     if zone.months or zone.days:
         raise QueryError(
             f'interval time zone "{format_interval(zone)}" must not include months or days',
@@ -116,6 +122,30 @@ def timestamptz_izone(zone: Interval, value: int) -> int:
 def timetz_izone(zone: Interval, time: TimeTz) -> TimeTz:
     """A time as clocks at an offset show it."""
     return _move_timetz(time, _interval_offset(zone))
+
+
+@implements("timetz_at_local", context=True)
+def timetz_at_local(ctx: EvalContext, time: TimeTz) -> TimeTz:
+    """A time as clocks in the session's zone show it, as of this transaction."""
+    return _move_timetz(time, zone_of(ctx).offset_at(ctx.transaction_us))
+
+
+@implements("timestamptz_pl_interval_at_zone")
+def date_add(value: int, span: Interval, name: str) -> int:
+    """timestamptz + interval, by the calendar of a named zone."""
+    return add_in_zone(find_named_zone(name), value, span)
+
+
+@implements("timestamptz_mi_interval_at_zone")
+def date_subtract(value: int, span: Interval, name: str) -> int:
+    """timestamptz - interval, by the calendar of a named zone."""
+    return date_add(value, interval_um(span), name)
+
+
+@implements("generate_series_timestamptz_at_zone")
+def generate_series_at_zone(start: int, stop: int, step: Interval, name: str) -> Iterator[int]:
+    """Timestamps with time zone from start to stop, by the calendar of a named zone."""
+    return series_in_zone(find_named_zone(name), start, stop, step)
 
 
 # Casts ----------------------------------------------------------------------------------------------
@@ -181,13 +211,13 @@ def timestamptz_timetz(ctx: EvalContext, value: int) -> TimeTz | None:
     return TimeTz((value + offset * USECS_PER_SECOND) % USECS_PER_DAY, -offset)
 
 
-@implements("timestamp_timestamptz", context=True)
+@implements("timestamp_timestamptz", "timestamp_at_local", context=True)
 def timestamp_timestamptz(ctx: EvalContext, local: int) -> int:
     """timestamp to timestamptz, in the session's zone."""
     return local if is_timestamp_infinite(local) else utc_of(zone_of(ctx), local)
 
 
-@implements("timestamptz_timestamp", context=True)
+@implements("timestamptz_timestamp", "timestamptz_at_local", context=True)
 def timestamptz_timestamp(ctx: EvalContext, value: int) -> int:
     """timestamptz to timestamp, in the session's zone."""
     return value if is_timestamp_infinite(value) else local_of(zone_of(ctx), value)
@@ -216,6 +246,8 @@ def time_interval(time: int) -> Interval:
 @implements("interval_time")
 def interval_time(value: Interval) -> int:
     """interval to time, around the clock."""
+    if value.infinity:
+        raise QueryError("cannot convert infinite interval to time", "22008")
     return value.micros % USECS_PER_DAY
 
 

@@ -7,6 +7,7 @@ Source: PostgreSQL 15, section 8.5.4 and 8.5.5.
 
 from __future__ import annotations
 
+import math
 import re
 
 from shardforge.errors import QueryError
@@ -33,10 +34,11 @@ from shardforge.sql.types.datetime.tokens import (
     refusal,
     tokenize,
 )
-from shardforge.sql.types.values import Interval
+from shardforge.sql.types.values import INFINITE_MONTHS, INTERVAL_INFINITY, INTERVAL_MINUS_INFINITY, Interval
 
 INT32 = range(-(2**31), 2**31)
 INT64 = range(-(2**63), 2**63)
+_INFINITIES = {"infinity": INTERVAL_INFINITY, "+infinity": INTERVAL_INFINITY, "-infinity": INTERVAL_MINUS_INFINITY}
 
 MONTH, YEAR, DAY, HOUR, MINUTE, SECOND = 1 << 1, 1 << 2, 1 << 3, 1 << 10, 1 << 11, 1 << 12
 FULL_RANGE = 0x7FFF
@@ -111,14 +113,24 @@ class _Sum:
         self.check()
 
     def interval(self) -> Interval:
-        return checked(self.years * MONTHS_PER_YEAR + self.months, self.days, self.micros)
+        made = Interval(self.years * MONTHS_PER_YEAR + self.months, self.days, self.micros)
+        # An older dump may spell out the extremes, which were finite then.
+        return made if made.months in INFINITE_MONTHS and made.infinity else checked(*made)
 
 
 def checked(months: int, days: int, micros: int) -> Interval:
-    """The interval, or 22008 when a field is out of range."""
-    if months not in INT32 or days not in INT32 or micros not in INT64:
+    """The finite interval, or 22008 when a field is out of range."""
+    made = Interval(months, days, micros)
+    if months not in INT32 or days not in INT32 or micros not in INT64 or (months in INFINITE_MONTHS and made.infinity):
         raise QueryError("interval out of range", "22008")
-    return Interval(months, days, micros)
+    return made
+
+
+def infinite_interval(sign: float) -> Interval:
+    """The infinity with the sign of a number. Raises: 22008 for zero and NaN, because no interval is NaN."""
+    if sign == 0 or math.isnan(sign):
+        raise QueryError("interval out of range", "22008")
+    return INTERVAL_INFINITY if sign > 0 else INTERVAL_MINUS_INFINITY
 
 
 def parse_interval(text: str, fields: int = FULL_RANGE, *, one_sign: bool = False) -> Interval:
@@ -129,6 +141,8 @@ def parse_interval(text: str, fields: int = FULL_RANGE, *, one_sign: bool = Fals
     try:
         try:
             tokens = tokenize(text)
+            if len(tokens) == 1 and tokens[0][1] in _INFINITIES:
+                return _INFINITIES[tokens[0][1]]
             signs = [word[0] in "+-" for _, word in tokens]
             negative = one_sign and signs[:1] == [True] and tokens[0][1].startswith("-") and not any(signs[1:])
             total = _decode(tokens, fields, negative=negative)
@@ -396,6 +410,8 @@ def truncated(value: int, divisor: int) -> int:
 
 def format_interval(value: Interval) -> str:
     """An interval in the `postgres` style."""
+    if value.months in INFINITE_MONTHS and value.infinity:
+        return "infinity" if value.infinity > 0 else "-infinity"
     years = truncated(value.months, MONTHS_PER_YEAR)
     months = value.months - years * MONTHS_PER_YEAR
     parts = []
@@ -416,7 +432,7 @@ def format_interval(value: Interval) -> str:
 
 def apply_interval_typmod(typmod: int, value: Interval) -> Interval:
     """Cuts an interval to the fields of its typmod and rounds its seconds."""
-    if typmod < 0:
+    if typmod < 0 or value.infinity:
         return value
     months, days, micros = value
     fields, precision = typmod >> 16 & FULL_RANGE, typmod & FULL_PRECISION
