@@ -162,6 +162,11 @@ def _unassigned() -> re.Pattern[str]:
     return re.compile(f"[^{bracketed(known)[1:-1]}]+")
 
 
+def are_assigned(text: str) -> bool:
+    """Whether Unicode 14 has all characters of a text."""
+    return text.isascii() or not any(map(_unassigned().search, sliced.slices(text, 1000)))
+
+
 def without_newer(text: str) -> str:
     """The text with `NEWER` for each character of a later Unicode, so that `\\w` is the same on every node."""
     if interpreter_agrees(text):

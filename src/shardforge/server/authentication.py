@@ -85,6 +85,14 @@ def needs_password(security: SecurityConfig, attempt: Attempt, groups: frozenset
     return rule.method == PASSWORD
 
 
+def system_user(security: SecurityConfig, attempt: Attempt, groups: frozenset[str]) -> str | None:
+    """SQL's SYSTEM_USER after a login that has succeeded."""
+    origin, user, database = attempt
+    rule = rule_for(security.rules_in_force, Login(origin.host, origin.tls, user, groups, database))
+    identities = {PASSWORD: f"{PASSWORD}:{user}", CERTIFICATE: f"{CERTIFICATE}:CN={origin.certified}"}
+    return None if rule is None else identities.get(rule.method)
+
+
 def is_trusted(security: SecurityConfig, origin: Origin) -> bool:
     """Whether a client would be the superuser without a password."""
     try:

@@ -17,7 +17,7 @@ from shardforge.config import Config
 from shardforge.config.live import LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, TransactionError
 from shardforge.ports import Clock
-from shardforge.server.authentication import Attempt, Logins
+from shardforge.server.authentication import Attempt, Logins, system_user
 from shardforge.server.siblings import Siblings
 from shardforge.server.statement_log import StatementLog
 from shardforge.sql.catalog.descriptors import Role
@@ -240,6 +240,8 @@ class Sessions:
         settings = Settings(dict(defaults, **{name: settings.show(name) for name in given}))
         settings.inherited, settings.chosen = inherited, frozenset((*chosen, *given))
         self._attach(instance)
+        proved = system_user(instance.config.security, attempt, instance.catalog.groups_of(user))
+        origin = origin._replace(system_user=proved)
         session = Session(instance, user=user, database=database, secret=secret, origin=origin, settings=settings)
         session.timer.terminate = partial(self._terminate, session)
         if as_role != NO_ROLE:

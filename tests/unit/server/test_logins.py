@@ -71,7 +71,8 @@ async def test_rules_of_alter_system_hold_at_every_node_and_for_grpc():
         )
         assert await admin.fetchval("SELECT count(*) FROM pg_hba_file_rules") == 2
         for port in (both.port, both.node.address[1]):
-            await both.connect(port=port, user="ann", password="a", database="postgres")
+            ann = await both.connect(port=port, user="ann", password="a", database="postgres")
+            assert [await one.fetchval("SELECT system_user") for one in (ann, admin)] == ["scram-sha-256:ann", None]
             for user, database in (("ann", "shardforge"), ("bob", "postgres")):
                 with pytest.raises(asyncpg.InvalidAuthorizationSpecificationError, match=r"no pg_hba\.conf entry"):
                     await both.connect(port=port, user=user, password="a", database=database)

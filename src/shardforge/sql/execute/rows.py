@@ -22,12 +22,14 @@ RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
 
 _NUMBERING = ("txid_current", "txid_current_if_assigned", "pg_current_xact_id", "pg_current_xact_id_if_assigned")
 """These functions are stable, but may ask the controller for a timestamp."""
+_WAITING = (*_NUMBERING, "pg_input_is_valid", "pg_input_error_info", "jsonb_populate_record_valid")
+"""The others check domains, whose rules may call functions of users."""
 
 
 def may_wait(values: Any) -> bool:
     """Whether evaluating may wait: in volatile functions, and in all that are written in SQL or PL/pgSQL."""
     calls = (node for node in walk.nodes(values) if isinstance(node, tree.Call))
-    return any(call.volatile == "v" or call.proc >= FIRST_USER_OID or call.name in _NUMBERING for call in calls)
+    return any(call.volatile == "v" or call.proc >= FIRST_USER_OID or call.name in _WAITING for call in calls)
 
 
 def acts(values: Any) -> bool:
@@ -38,6 +40,7 @@ def acts(values: Any) -> bool:
 
 _HARMLESS: Final = frozenset(
     {"random", "gen_random_uuid", "gen_random_bytes", "uuid_generate_v4", "clock_timestamp", "timeofday"}
+    | {"uuidv4", "uuidv7", "random_normal", "array_shuffle", "array_sample"}
 )
 """Volatile functions whose needless call nobody notices."""
 

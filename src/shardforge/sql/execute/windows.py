@@ -106,6 +106,7 @@ class Window(Operator):
             "sum",
             "min",
             "max",
+            "any_value",
             "bool_and",
             "bool_or",
             "every",

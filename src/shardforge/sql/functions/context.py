@@ -27,6 +27,7 @@ class EvalContext:
         "settings",
         "statement_us",
         "transaction_us",
+        "uuid_ns",
     )
 
     def __init__(
@@ -47,6 +48,8 @@ class EvalContext:
         self.transaction_us = transaction_us
         self.statement_us = statement_us
         self.clock = clock
+        self.uuid_ns = 0
+        """The time in the session's last version 7 UUID, in nanoseconds since 1970."""
 
     def clock_us(self) -> int:
         """The moment now, which moves within a statement (clock_timestamp)."""

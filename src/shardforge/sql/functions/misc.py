@@ -1,11 +1,10 @@
-"""Miscellaneous functions: pg_typeof, NULL counting, random UUIDs, sizes in words, names of types and functions.
+"""Miscellaneous functions: pg_typeof, NULL counting, sizes in words, names of types and functions.
 
-Source: PostgreSQL 15, src/backend/utils/adt/{misc,dbsize,uuid,format_type,ruleutils}.c.
+Source: PostgreSQL 15, src/backend/utils/adt/{misc,dbsize,format_type,ruleutils}.c.
 """
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any, Final
@@ -75,12 +74,6 @@ def _numeric_size(value: Decimal) -> int:
 
 implements("pg_num_nulls")(lambda *args: sum(arg is None for arg in args))
 implements("pg_num_nonnulls")(lambda *args: sum(arg is not None for arg in args))
-
-
-@implements("gen_random_uuid", "pg_random_uuid", "uuid_generate_v4")
-def gen_random_uuid() -> bytes:
-    """A version 4 UUID."""
-    return uuid.uuid4().bytes  # from the system: applications use these as secrets
 
 
 # ---------------------------------------------------------------- sizes

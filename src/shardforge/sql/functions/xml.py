@@ -24,9 +24,16 @@ from shardforge.sql.types.xml import declaration, declaration_end, declared, opt
 
 _MOMENTS: Final = frozenset({oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ})
 _ESCAPES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", "\r": "&#x0d;"})
+_IN_TEXT_NODES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "\r": "&#13;"})
 _IN_ATTRIBUTES: Final = str.maketrans(
     {"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "\n": "&#10;", "\r": "&#13;", "\t": "&#9;"}
 )
+
+
+@implements("xmltext")
+def xmltext(text: str) -> str:
+    """A text node."""
+    return sliced.translated(text, _IN_TEXT_NODES)
 
 
 def attribute(name: str, text: str) -> str:

@@ -158,9 +158,9 @@ def _function(inner: Node) -> None:
     if inner.get("funcformat") != "COERCE_SQL_SYNTAX":
         return
     name = _last(inner["funcname"])
-    if name == "timezone" and len(inner["args"]) == 2:
-        zone, moment = inner["args"]
-        inner["args"] = [_above(zone, _AT), _above(moment, _AT - 1)]
+    if name == "timezone":
+        *zones, moment = inner["args"]  # AT LOCAL has no zone
+        inner["args"] = [*(_above(zone, _AT) for zone in zones), _above(moment, _AT - 1)]
     elif name == "position":
         inner["args"] = [_term(item) for item in inner["args"]]
     elif name == "is_normalized":

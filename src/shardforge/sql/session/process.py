@@ -28,6 +28,8 @@ class Origin(NamedTuple):
     """The address at which it has arrived."""
     certified: str | None = None
     """The name in the client's certificate, if it has shown a valid one."""
+    system_user: str | None = None
+    """The method of the login and the identity that it has proved; None for a client that was trusted."""
 
 
 NO_ORIGIN: Final = Origin()

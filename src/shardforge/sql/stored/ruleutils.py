@@ -189,7 +189,7 @@ class _Printer:
                 operand = f"'{operand}'::{format_type(e.args[0].type)}"
             return f"({_spelled(e.proc)} {operand})"
         special = _SQL_SYNTAX.get(e.name)
-        if special is not None:
+        if special is not None and e.proc < FIRST_USER_OID:
             return special(self, e)
         row = pgdata.proc_by_oid(e.proc)
         name = quote_identifier(e.name or (row.proname if row is not None else ""))
@@ -295,8 +295,8 @@ def _extract(printer: _Printer, e: tree.Call) -> str:
 
 
 def _timezone(printer: _Printer, e: tree.Call) -> str:
-    if len(e.args) != 2:
-        return f"timezone({printer._list(e.args)})"
+    if len(e.args) == 1:
+        return f"({printer.show(e.args[0])} AT LOCAL)"
     zone, moment = e.args
     return f"({printer.show(moment)} AT TIME ZONE {printer.show(zone)})"
 
@@ -319,6 +319,7 @@ _SQL_SYNTAX: Final[dict[str, Callable[[_Printer, tree.Call], str]]] = {
             "CURRENT_ROLE",
             "CURRENT_USER",
             "SESSION_USER",
+            "SYSTEM_USER",
             "CURRENT_CATALOG",
         )
     },

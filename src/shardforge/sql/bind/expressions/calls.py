@@ -29,6 +29,7 @@ from shardforge.sql.bind.expressions.range_calls import range_constructor
 from shardforge.sql.bind.expressions.resolution import Ambiguous, FunctionCandidate, Missing, has_exact_function
 from shardforge.sql.bind.expressions.rows import fields_of
 from shardforge.sql.bind.placement import check_set_returning
+from shardforge.sql.bind.query.sorting import require_order
 from shardforge.sql.bind.routines import resolve
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param
@@ -269,6 +270,8 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
     if row.oid == COLLATION_FOR:
         scope.shared.by_language = True  # so that it is looked for
     args, result = complete_arguments(scope, found, arguments, location)
+    if row.proname == "array_sort" and is_newer(row.oid):
+        require_order(scope, element_of(result), location, comparison=True)
     if row.proretset:
         check_set_returning(scope, location)
     return Call(

@@ -206,7 +206,13 @@ def _avg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementatio
     return None
 
 
-# ---------------------------------------------------------------- min, max
+# ---------------------------------------------------------------- any_value, min, max
+
+
+@implements_aggregate("any_value")
+def _any_value(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementation:
+    del arg_types, result_type
+    return _folded(lambda first, _: first)
 
 
 @implements_aggregate("max")

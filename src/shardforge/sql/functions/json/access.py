@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from shardforge.scheduler import sliced
+from shardforge.scheduler import sliced, yielding
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.json.binary import array_index, bad_parameter
@@ -153,17 +153,19 @@ def object_keys(text: str) -> Iterator[str]:
     return (name for name, _ in node.fields)
 
 
-def _stripped(text: str, node: Node) -> str:
+def _stripped(text: str, node: Node, in_arrays: bool) -> str:
     yield_point()
     if node.kind == "object":
-        parts = frozen(f"{quote(name)}:{_stripped(text, item)}" for name, item in node.fields if item.kind != "null")
+        fields = ((name, item) for name, item in yielding.each(node.fields) if item.kind != "null")
+        parts = frozen(f"{quote(name)}:{_stripped(text, item, in_arrays)}" for name, item in fields)
         return sliced.enclosed("{", parts, ",", "}")
     if node.kind == "array":
-        return sliced.enclosed("[", frozen(_stripped(text, item) for item in node.items), ",", "]")
+        items = (item for item in yielding.each(node.items) if item.kind != "null" or not in_arrays)
+        return sliced.enclosed("[", frozen(_stripped(text, item, in_arrays) for item in items), ",", "]")
     return quote(node.text) if node.kind == "string" else text[node.start : node.end]
 
 
-@implements("json_strip_nulls")
-def strip_nulls(text: str) -> str:
-    """The value, without white space and without object fields that are null."""
-    return _stripped(text, scan(text, strict=True))
+@implements("json_strip_nulls", "json_strip_nulls_18")
+def strip_nulls(text: str, in_arrays: bool = False) -> str:
+    """The value, without white space and without object fields that are null. `in_arrays`: such elements go too."""
+    return _stripped(text, scan(text, strict=True), in_arrays)

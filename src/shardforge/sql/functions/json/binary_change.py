@@ -14,7 +14,7 @@ from typing import Any
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.json.binary import array_index, bad_parameter, is_scalar
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.json.codecs import ordered_object, quote
@@ -296,21 +296,20 @@ def assign_subscript(
     return Jsonb(setter.apply(value.value, 0))
 
 
-def _without_nulls(tree: JsonTree) -> JsonTree:
+def _without_nulls(tree: JsonTree, in_arrays: bool) -> JsonTree:
     yield_point()
-    if isinstance(tree, LongObject):
-        return object_of(LongList((key, _without_nulls(item)) for key, item in tree.items() if item is not None))
     if isinstance(tree, dict):
-        return {key: _without_nulls(item) for key, item in tree.items() if item is not None}
+        fields = ((key, _without_nulls(item, in_arrays)) for key, item in tree.items() if item is not None)
+        return object_of(LongList(fields)) if isinstance(tree, LongObject) else dict(fields)
     if isinstance(tree, list):
-        return like(tree, map(_without_nulls, tree))
+        return like(tree, (_without_nulls(item, in_arrays) for item in each(tree) if item is not None or not in_arrays))
     return tree
 
 
-@implements("jsonb_strip_nulls")
-def strip_nulls(value: Jsonb) -> Jsonb:
-    """The value without object fields that are null."""
-    return Jsonb(_without_nulls(value.value))
+@implements("jsonb_strip_nulls", "jsonb_strip_nulls_18")
+def strip_nulls(value: Jsonb, in_arrays: bool = False) -> Jsonb:
+    """The value without object fields that are null. `in_arrays`: such elements go too."""
+    return Jsonb(_without_nulls(value.value, in_arrays))
 
 
 def _pretty(tree: JsonTree, indent: str) -> str:

@@ -255,7 +255,7 @@ def _readers_of(ctx: EvalContext, function: str, result: int, base: Record | Non
     return [_Reader(Column(name, oid), ctx.settings) for name, oid in zip(base.names, base.types, strict=True)]
 
 
-def _populating(function: str) -> Callable[[tuple[int, ...], int], Callable[..., Any]]:
+def populating(function: str) -> Callable[[tuple[int, ...], int], Callable[..., Any]]:
     """The factory of json_populate_record or a similar function, for the types of a call."""
 
     def factory(arg_types: tuple[int, ...], result: int) -> Callable[..., Any]:
@@ -282,7 +282,7 @@ def _populating(function: str) -> Callable[[tuple[int, ...], int], Callable[...,
 
 def _populated_with(function: str, columns: Sequence[Column]) -> Callable[..., Iterator[tuple[Any, ...]]]:
     """A populating function with a column definition list, which a given record must match."""
-    populate = _populating(function)((), oids.RECORD)
+    populate = populating(function)((), oids.RECORD)
     names, wanted = tuple(column.name for column in columns), tuple(column.oid for column in columns)
 
     def rows(ctx: EvalContext, base: Record | None, *args: Any) -> Iterator[tuple[Any, ...]]:
@@ -318,4 +318,4 @@ def other_row(detail: str) -> QueryError:
 for _function in sorted(_FUNCTIONS):
     implements(_function)(_without_columns(_function))
 for _function in sorted(_POPULATING):
-    implements(_function, context=True, typed=True)(_populating(_function))
+    implements(_function, context=True, typed=True)(populating(_function))

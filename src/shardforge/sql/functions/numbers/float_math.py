@@ -7,13 +7,13 @@ Source: PostgreSQL 15, src/backend/utils/adt/float.c, src/include/utils/float.h.
 
 from __future__ import annotations
 
+import ctypes
 import math
 import operator
 from collections.abc import Callable
-from random import Random
+from functools import cache
 
 from shardforge.errors import QueryError
-from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, overflow, subtract, underflow
 from shardforge.sql.types.floats import single
@@ -415,16 +415,31 @@ def _bucket_above(count: int) -> int:
     return count + 1
 
 
-@implements("drandom", context=True)
-def drandom(context: EvalContext) -> float:
-    """A number in [0, 1)."""
-    return context.random.random()
+implements("derf")(math.erf)
+implements("derfc")(math.erfc)
 
 
-@implements("setseed", context=True)
-def setseed(context: EvalContext, seed: float) -> str:
-    """Make what follows from random() repeatable, in our own generator's sequence."""
-    if not -1 <= seed <= 1:
-        raise QueryError(f"setseed parameter {seed:g} is out of allowed range [-1,1]", "22023")
-    context.random = Random(seed)  # the one that it had is the node's, and other sessions use it too
-    return ""
+@cache
+def _of_c_library(name: str) -> Callable[[float], float]:
+    """Python has gamma functions of its own, whose last digits differ from PostgreSQL's."""
+    return ctypes.PYFUNCTYPE(ctypes.c_double, ctypes.c_double)((name, ctypes.CDLL(getattr(math, "__file__", None))))
+
+
+@implements("dgamma")
+def gamma(x: float) -> float:
+    """The gamma function. Its poles count as overflows."""
+    result = _of_c_library("tgamma")(x)
+    if x < math.inf and not math.isfinite(result):
+        raise overflow()
+    if result == 0:
+        raise underflow()
+    return result
+
+
+@implements("dlgamma")
+def lgamma(x: float) -> float:
+    """The logarithm of the gamma function's absolute value."""
+    result = _of_c_library("lgamma")(x)
+    if math.isfinite(x) and math.isinf(result):
+        raise overflow()
+    return result

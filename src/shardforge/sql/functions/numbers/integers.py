@@ -252,3 +252,26 @@ def to_hex64(value: int) -> str:
 def to_hex32(value: int) -> str:
     """Hexadecimal of the two's complement, 32 bits."""
     return f"{value % 2**32:x}"
+
+
+implements("to_bin32")(lambda value: f"{value % 2**32:b}")
+implements("to_bin64")(lambda value: f"{value % 2**64:b}")
+implements("to_oct32")(lambda value: f"{value % 2**32:o}")
+implements("to_oct64")(lambda value: f"{value % 2**64:o}")
+
+
+def _register_bytea_casts(size: int, type_name: str) -> None:
+    """The bytes are the two's complement, with the most significant first. Missing ones are zeros."""
+
+    def from_bytes(data: bytes) -> int:
+        if len(data) > size:
+            raise out_of_range(type_name)
+        return int.from_bytes(data, signed=len(data) == size)
+
+    implements(f"bytea_int{size}")(from_bytes)
+    implements(f"int{size}_bytea")(lambda value: value.to_bytes(size, signed=True))
+
+
+_register_bytea_casts(2, "smallint")
+_register_bytea_casts(4, "integer")
+_register_bytea_casts(8, "bigint")

@@ -8,9 +8,12 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
+import zlib
 from collections.abc import Callable
-from functools import partial
+from functools import partial, reduce
 from typing import Any
+
+import google_crc32c
 
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
@@ -28,7 +31,7 @@ DIGESTED_AT_ONCE = 1_000_000
 
 
 def digested(make: Callable[[bytes], Any], data: bytes) -> Any:
-    """`make(data)`, for a function of hashlib: these let the interpreter go."""
+    """`make(data)`, for a function of hashlib or zlib: these let the interpreter go."""
     return make(data) if len(data) <= DIGESTED_AT_ONCE else on_thread(make, data)
 
 
@@ -40,6 +43,8 @@ implements("md5_text")(lambda text: _digest("md5", sliced.encoded(text)).hexdige
 implements("md5_bytea")(lambda data: _digest("md5", data).hexdigest())
 for _name in ("sha224", "sha256", "sha384", "sha512"):
     implements(f"{_name}_bytea")(lambda data, name=_name: _digest(name, data).digest())
+implements("crc32_bytea")(lambda data: digested(zlib.crc32, data))
+implements("crc32c_bytea")(lambda data: reduce(google_crc32c.extend, sliced.slices(data, DIGESTED_AT_ONCE), 0))
 
 
 # ---------------------------------------------------------------- encode, decode
@@ -205,3 +210,13 @@ def _sender(arg_types: tuple[int, ...], result_type: int) -> Callable[[EvalConte
 
 _SENDERS = {row.typsend for row in pgdata.types() if supported(row.oid) and row.typelem == 0 and row.typsend != "-"}
 implements(*sorted(_SENDERS), "enum_send", context=True, typed=True)(_sender)
+
+
+implements("bytea_larger")(max)
+implements("bytea_smaller")(min)
+
+
+@implements("bytea_reverse")
+def bytea_reverse(data: bytes) -> bytes:
+    """The bytes from the last to the first."""
+    return sliced.joined([piece[::-1] for piece in sliced.slices(data, sliced.PIECE)][::-1])

@@ -96,3 +96,7 @@ def _decomposed(text: str, form: str) -> str:
             by_class[unicodedata.combining(char)].write(char)
         found.writelines(by_class[number].getvalue() for number in sorted(by_class))
     return found.getvalue()
+
+
+implements("unicode_assigned")(letters.are_assigned)
+implements("unicode_version")(lambda: letters.UNICODE_VERSION.rpartition(".")[0])

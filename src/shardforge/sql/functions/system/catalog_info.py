@@ -19,7 +19,7 @@ from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.registry import find_type
+from shardforge.sql.types.registry import UNNAMED, find_type
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.types.values import Array
 from shardforge.storedtypes import ENUM_OIDS
@@ -60,6 +60,21 @@ for _kind in (
     "regcollation",
 ):
     implements(f"to_{_kind}", context=True)(_or_null(f"{_kind}_in"))
+
+
+@implements("to_regtypemod", context=True)
+def to_regtypemod(context: EvalContext, name: str) -> int | None:
+    """The modifier in a type's name; -1 for none, and NULL if there is no such type."""
+    return None if _or_null("regtype_in")(context, name) is None else context.catalog.named_types.find(name).modifier
+
+
+@implements("pg_basetype", context=True)
+def pg_basetype(context: EvalContext, oid: int) -> int | None:
+    """The type below all domains; NULL if there is no such type."""
+    domain = context.catalog.snapshot.domain_by_id(oid)
+    if domain is not None and domain.id == oid:
+        return int(domain.type_oid)
+    return oid if oid and context.catalog.format_type(oid, None) != UNNAMED else None
 
 
 # ---------------------------------------------------------------- visibility

@@ -41,6 +41,7 @@ from shardforge.sql.ddl.routines.bodies import statements_of
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.info.comments import comment_on
+from shardforge.sql.session.info.named_types import NamedTypes
 from shardforge.sql.session.info.object_descriptions import describe_object
 from shardforge.sql.session.info.partition_trees import partition_ancestors, partition_tree
 from shardforge.sql.session.info.privilege_functions import has_privilege, has_role
@@ -88,6 +89,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         self.access: Access | None = None
         """The limits of the current user; None: there are none."""
         self._reader = Reader(snapshot, search_path, settings)
+        self.named_types = NamedTypes(snapshot, search_path, settings)
         self._definitions = Definitions(self._reader)
         self._labels: dict[int, dict[float, str]] = {}
         """The labels of the enums met so far, by value."""

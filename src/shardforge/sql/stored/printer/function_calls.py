@@ -134,6 +134,10 @@ def _sql_syntax(p: Printer, row: pgdata.ProcRow, args: Sequence[Node]) -> str | 
     words = [arg.get("A_Const", {}).get("sval", {}).get("sval", "") for arg in args]
     if name == "timezone" and len(args) == 2:
         return f"({p.operand(terms[1], Kind.OPEN)} AT TIME ZONE {p.operand(terms[0], Kind.OPEN)})"
+    if name == "timezone":
+        return f"({p.operand(terms[0], Kind.OPEN)} AT LOCAL)"
+    if name == "system_user":
+        return "SYSTEM_USER"
     if name == "overlaps":
         return "(({}, {}) OVERLAPS ({}, {}))".format(*texts)
     if name == "extract":
