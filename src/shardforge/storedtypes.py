@@ -71,6 +71,7 @@ KIND_OF: Final[dict[int, str]] = {
     15200: "text",
     15600: "cube",
     15780: "bytea",
+    16100: "bytea",
 }
 """Type oid -> how its values are stored; arrays are in ELEMENT_OF."""
 
@@ -154,6 +155,7 @@ ELEMENT_OF: Final[dict[int, int]] = {
     15203: 15200,
     15605: 15600,
     15785: 15780,
+    16101: 16100,
 }
 """Array type oid -> its element type's oid."""
 

@@ -6,7 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
-from os.path import commonprefix
+from itertools import zip_longest
 from typing import Final, TypeAlias
 
 from shardforge.sql import pgdata
@@ -96,7 +96,8 @@ def _excerpt(row: Row, other: Row, places: Sequence[int]) -> str:
     for at in places:
         value = row[at]
         if value is not None and len(value) > _SHOWN:
-            start = 0 if value == other[at] else max(len(commonprefix([value, other[at] or ""])) - _SHOWN // 3, 0)
+            pairs = enumerate(zip_longest(value, other[at] or ""))
+            start = max(next((place for place, (a, b) in pairs if a != b), 0) - _SHOWN // 3, 0)
             value = "..." * bool(start) + value[start : start + _SHOWN] + "..." * (len(value) > start + _SHOWN)
         texts.append("NULL" if value is None else repr(value))
     return ", ".join(texts)

@@ -102,7 +102,7 @@ class Side:
         """Gives the error with which the sample's settings were refused, if they were."""
         settings = self._role_settings.get(sample.user, {}) | dict(sample.settings)
         roles = [sample.user, *(settings.pop(name, "") for name in IDENTITIES)]
-        settings |= {"role": role for role in roles if role not in ("", "none")}
+        settings["role"] = next((role for role in reversed(roles) if role not in ("", "none")), "none")
         settings["statement_timeout"] = str(math.ceil(1000 * max(self.timeout_seconds, patience_seconds)))
         calls = (f"pg_catalog.set_config({quote_literal(a)}, {quote_literal(b)}, true)" for a, b in settings.items())
         time.sleep(max(self._rested_at - time.monotonic(), 0))

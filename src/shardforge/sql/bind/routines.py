@@ -112,7 +112,8 @@ def _resolve_as_in_15(
         among = pgdata.CORE if schema_name == "pg_catalog" else catalog.sources((schema_name,))
         shipped = function_candidates(name[-1], len(actual), names, expand, among)
         for one in (*shipped, *deduplicated([one for one in usable if one is not None])):
-            by_types.setdefault(one.types, one)
+            if by_types.setdefault(one.types, one).row.oid in pgdata.LATER_VECTOR_OIDS:
+                by_types[one.types] = one
     found = choose(actual, list(by_types.values()))
     if found is not MISSING:
         return found

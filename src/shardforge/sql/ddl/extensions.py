@@ -24,6 +24,8 @@ from shardforge.sql.parse import parse
 from shardforge.sql.parse.options import options_by_name
 
 BUILT_IN: Final = "plpgsql"
+_FORMER_VERSIONS: Final = {"vector": "0.5.1"}
+"""Earlier releases had these, and scripts name them."""
 _DOMAINS: Final = {
     "earthdistance": """
         CREATE DOMAIN {0}.earth AS {1}.cube
@@ -48,12 +50,14 @@ def _options(node: Node) -> dict[str, Node]:
     return options_by_name(node.get("options", []), ("schema", "new_version", "cascade"))
 
 
-def _check_version(name: str, options: dict[str, Node]) -> None:
-    wanted = options.get("new_version", {}).get("String", {}).get("sval")
-    if wanted not in (None, pgdata.extensions()[name].version):
+def _version(name: str, options: dict[str, Node]) -> str:
+    newest = pgdata.extensions()[name].version
+    wanted: str = options.get("new_version", {}).get("String", {}).get("sval", newest)
+    if wanted not in (newest, _FORMER_VERSIONS.get(name)):
         raise QueryError(
             f'extension "{name}" has no installation script nor update path for version "{wanted}"', "22023"
         )
+    return wanted
 
 
 async def create_extension(ddl: Ddl, node: Node) -> str:
@@ -72,7 +76,7 @@ async def create_extension(ddl: Ddl, node: Node) -> str:
             hint=f"Available are {', '.join(sorted(pgdata.extensions()))}.",
         )
     options = _options(node)
-    _check_version(name, options)
+    version = _version(name, options)
     for required in known.requires:
         if ddl.catalog.extensions.named(required) is None:
             if "cascade" not in options:
@@ -87,7 +91,7 @@ async def create_extension(ddl: Ddl, node: Node) -> str:
     for row in pgdata.extension_types():
         if pgdata.extension_of(row.oid) == name and ddl.catalog.user_type(schema.name, row.typname):
             raise QueryError(f'type "{row.typname}" already exists', "42710")
-    await ddl.put(Extension(await ddl.new_oid(), name, schema.id, known.version, ddl.owner, known.comment))
+    await ddl.put(Extension(await ddl.new_oid(), name, schema.id, version, ddl.owner, known.comment))
     if name in _DOMAINS:
         below = [ddl.catalog.extensions.named(required) for required in known.requires]
         schemas = [ddl.catalog.schema_by_id(found.schema_id) for found in below if found is not None]
@@ -122,10 +126,13 @@ def find_extension(ddl: Ddl, name: str) -> Extension:
 
 
 async def alter_extension(ddl: Ddl, node: Node) -> str:
-    """ALTER EXTENSION ... UPDATE: there is one version of each."""
+    """ALTER EXTENSION ... UPDATE. Only the number changes, because a database always has the newest objects."""
     found = find_extension(ddl, node["extname"])
-    _check_version(found.name, _options(node))
-    ddl.notice(f'version "{found.version}" of extension "{found.name}" is already installed')
+    version = _version(found.name, _options(node))
+    if version != found.version:
+        await ddl.put(replace(found, version=version))
+    else:
+        ddl.notice(f'version "{found.version}" of extension "{found.name}" is already installed')
     return "ALTER EXTENSION"
 
 

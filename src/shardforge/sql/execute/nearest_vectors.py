@@ -100,22 +100,22 @@ class NearestVectors(Operator):
     async def begin(self, run: Run, account: Account) -> Cursor:
         """The cursor over an execution's rows."""
         wanted, around, scan = first_rows(self._top, run), self._around((), run), self._indexed
-        if scan is not None and wanted and around is not None:
+        if scan is not None and wanted and around:
             rows = await self._by_index(scan, around, wanted, run, account)
             if rows is not None:
                 return Listed(rows)
             account.release()
         if scan is not None:
             run.memo[_memo_key(scan)] = None
-        if not wanted or around is None:
+        if not wanted or not around:
             return self._source.open(run)
         return self._admitted(NearestSoFar(self._metric, around, wanted), around, run)
 
-    def _admitted(self, nearest: NearestSoFar, around: bytes, run: Run) -> Cursor:
+    def _admitted(self, nearest: NearestSoFar, around: bytes | str, run: Run) -> Cursor:
         return _Admitted(self._source.open(run), self._vectors, nearest, max(_BATCH_BYTES // len(around), 1), run)
 
     async def _by_index(
-        self, scan: nodes.VectorScan, around: bytes, wanted: int, run: Run, account: Account
+        self, scan: nodes.VectorScan, around: bytes | str, wanted: int, run: Run, account: Account
     ) -> list[Row] | None:
         """Rows among which are the nearest ones that the index finds; None: it takes the exact way."""
         search: VectorSearch | None = None if run.exec.session is None else run.exec.session.instance.vectors

@@ -22,7 +22,7 @@ class VectorSearch(Protocol):
     """The vector indexes of this node (`sql.vectors`)."""
 
     async def propose(
-        self, table: Table, index: Index, transaction: Transaction, around: bytes, count: int, breadth: int
+        self, table: Table, index: Index, transaction: Transaction, around: bytes | str, count: int, breadth: int
     ) -> Proposal | None:
         """The `count` nearest rows, and all that the transaction may see otherwise than the index has them.
 

@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from shardforge.keys import key_encoder
 from shardforge.letters import lower
 from shardforge.sql.functions.contrib import pg_trgm
+from shardforge.sql.types.contrib.vector_classes import DISTANCES
 from shardforge.sql.types.textsearch import Both, Word, parse_query
 from shardforge.storedtypes import element_of
 
@@ -321,7 +322,7 @@ _CLASSES: Final = {
     "gist_ltree_ops": _LTREE,
     "gist_trgm_ops": _TRIGRAMS,
     "gin_trgm_ops": _TRIGRAMS,
-    **dict.fromkeys(("vector_l2_ops", "vector_ip_ops", "vector_cosine_ops"), TermClass(lambda value: ())),
+    **dict.fromkeys(DISTANCES, TermClass(lambda value: ())),
 }
 
 

@@ -22,6 +22,8 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from shardforge.scheduler.yielding import each
 
 EXTENSION_OIDS: Final = range(14000, 16384)
+LATER_VECTOR_OIDS: Final = range(16100, 16250)
+"""What pgvector has added after 0.5.1. A call means such a function only if it can mean no other."""
 INFORMATION_OIDS: Final = range(13208, 13220)
 """The functions of the schema `information_schema`, which are a source of their own."""
 INFORMATION_SCHEMA: Final = "information_schema"
@@ -295,6 +297,8 @@ def extension_of(oid: int) -> str:
 
 @cache
 def _extension_of(oid: int) -> str:
+    if oid in LATER_VECTOR_OIDS:
+        return "vector"
     return max(row for row in extensions().values() if row.first <= oid).name
 
 

@@ -5,6 +5,7 @@
 The files have the columns of those that `export.sql` writes. Objects get oids that are the same everywhere: each
 extension has a range of its own in `extension.tsv`, in which they are numbered in the order in which it creates them.
 What only GiST and GIN call is left out. So are domains: functions have the type below.
+The server must have pgvector 0.5.1. Run `export_vector` afterwards.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ FIRST_CLASS: Final = 16000
 L1_OPERATOR: Final = "15889\t<+>\tb\tf\tf\t15780\t15780\t701\t15889\t0\t15789"
 L1_CLASS: Final = "15891\tvector_l1_ops\t0\t10\t0\t15780\tf\t0\tvector"
 """These two came with pgvector 0.7. They are added to 0.5.1, whose objects keep their oids."""
-_MEMBERS: Final = """
+MEMBERS: Final = """
 SELECT d.objid FROM pg_depend d JOIN pg_extension e ON d.refobjid = e.oid AND d.refclassid = 'pg_extension'::regclass
 WHERE d.deptype = 'e' AND e.extname = %s AND d.classid IN (
     'pg_type'::regclass, 'pg_proc'::regclass, 'pg_operator'::regclass, 'pg_cast'::regclass)
@@ -60,7 +61,7 @@ ORDER BY 1
 """
 
 
-def _tables() -> dict[str, tuple[str, tuple[int, ...]]]:
+def table_queries() -> dict[str, tuple[str, tuple[int, ...]]]:
     """File -> (its query as `export.sql` has it, over the objects in `members`; the columns that hold oids)."""
     text = (HERE / "export.sql").read_text("utf-8")
     queries = dict(part.split(".tsv\n", 1) for part in text.split("\\o ")[1:] if ".tsv\n" in part)
@@ -83,11 +84,13 @@ def _tables() -> dict[str, tuple[str, tuple[int, ...]]]:
     return found
 
 
-def _field(value: Any) -> str:
+def field_text(value: Any) -> str:
+    """A value as the files have it."""
     return "" if value is None else ("t" if value else "f") if isinstance(value, bool) else str(value)
 
 
-def _numbered(text: str, numbers: dict[int, int]) -> str:
+def numbered(text: str, numbers: dict[int, int]) -> str:
+    """A list of the server's oids, with ours in their places."""
     return ",".join(str(numbers.get(int(oid), int(oid))) for oid in text.split(",")) if text else ""
 
 
@@ -98,7 +101,7 @@ def main() -> None:
     with psycopg.connect(os.environ["EXTENSIONS_DSN"], autocommit=True) as connection:
         for name, first in FIRST.items():
             connection.execute(f'CREATE EXTENSION "{name}"')
-            members = [row[0] for row in connection.execute(_MEMBERS, (name, name))]
+            members = [row[0] for row in connection.execute(MEMBERS, (name, name))]
             numbers.update({oid: first + number for number, oid in enumerate(members)})
             [about] = connection.execute(
                 "SELECT x.default_version, v.trusted, v.relocatable, x.comment, array_to_string(v.requires, ',')"
@@ -107,16 +110,16 @@ def main() -> None:
                 " WHERE x.name = %s",
                 (name,),
             ).fetchall()
-            lines.append("\t".join(map(_field, (first, name, *about))))
+            lines.append("\t".join(map(field_text, (first, name, *about))))
         (HERE / "extension.tsv").write_text("\n".join(lines) + "\n", "utf-8")
         domains = connection.execute("SELECT oid, typbasetype FROM pg_type WHERE typtype = 'd'")
         shown = numbers | {domain: numbers[base] for domain, base in domains if base in numbers}
-        for table, (query, oids) in _tables().items():
+        for table, (query, oids) in table_queries().items():
             lines = []
             for row in connection.execute(query, (list(numbers),)):
-                fields = [_field(value) for value in row]
+                fields = [field_text(value) for value in row]
                 for at in oids:
-                    fields[at] = _numbered(fields[at], shown)
+                    fields[at] = numbered(fields[at], shown)
                 lines.append("\t".join(fields))
             if table == "pg_operator":
                 lines.append(L1_OPERATOR)
@@ -140,9 +143,9 @@ def _write_classes(connection: psycopg.Connection[Any], numbers: dict[int, int])
     )
     lines = []
     for number, row in enumerate(rows, FIRST_CLASS):
-        fields = [str(number), *map(_field, row[1:])]
+        fields = [str(number), *map(field_text, row[1:])]
         for at in (6, 8):
-            fields[at] = _numbered(fields[at], numbers)
+            fields[at] = numbered(fields[at], numbers)
         lines.append("\t".join(fields))
     lines.append(f"{FIRST_CLASS + len(lines)}\t{L1_CLASS}")
     (HERE / "extension_opclass.tsv").write_text("\n".join(lines) + "\n", "utf-8")

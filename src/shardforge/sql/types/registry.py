@@ -90,7 +90,7 @@ _MODULES: dict[str, tuple[int, ...]] = {
     "contrib.query_int": (oids.QUERY_INT,),
     "positions": (oids.PG_LSN, oids.TXID_SNAPSHOT, oids.PG_SNAPSHOT),
     "contrib.cube": (oids.CUBE,),
-    "contrib.vector": (oids.VECTOR,),
+    "contrib.vector": (oids.VECTOR, oids.HALFVEC),
 }
 
 _HOME = {oid: module for module, members in _MODULES.items() for oid in members}

@@ -14,7 +14,6 @@ from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.expressions import compile_expression, layout_of
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.plan.paths.indexed import stored
-from shardforge.sql.types import oids
 
 
 class Definition(NamedTuple):
@@ -58,9 +57,11 @@ class VectorReader:
 
     def __init__(self, table: Table, definition: Definition, context: Any) -> None:
         """`context` is that of expressions. Raises: 0A000 for one that needs the catalog."""
-        vector: Expression = tree.ColumnRef(ColumnId(definition.column), oids.VECTOR)
         if definition.expression is not None:
             vector = _bound(table, definition.expression)
+        else:
+            column = next(one for one in table.columns if one.id == definition.column)
+            vector = tree.ColumnRef(ColumnId(column.id), column.type_oid)
         predicate = None if definition.predicate is None else _bound(table, definition.predicate)
         columns = tuple(sorted(walk.references((vector, predicate))))
         self.table = table
@@ -69,7 +70,7 @@ class VectorReader:
         self._vector = compile_expression(vector, layout_of(columns))
         self._predicate = None if predicate is None else compile_expression(predicate, layout_of(columns))
 
-    def vectors(self, pairs: Pairs) -> Sequence[bytes | None]:
+    def vectors(self, pairs: Pairs) -> Sequence[bytes | str | None]:
         """The vector of each row; None where it is NULL, or the predicate leaves the row out."""
         vector, predicate, context = self._vector, self._predicate, self._context
         rows = self._reader.rows(pairs)

@@ -16,8 +16,7 @@ from xxhash import xxh3_64_intdigest
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.sql.types.contrib.vector import matrix_of
-from shardforge.sql.types.contrib.vector_metrics import COSINE, metric_of_class
+from shardforge.sql.types.contrib.vector_metrics import COSINE, JACCARD, metric_of_class
 from shardforge.sql.vectors.definition import Definition
 from shardforge.sql.vectors.graph import Graph
 
@@ -27,6 +26,8 @@ DEAD_MIN: Final = 1000
 """Fewer dead slots are not worth a new graph."""
 _SQUARE_MAX: Final = 1e36
 """The distances between longer vectors may overflow."""
+_ZEROS_LAST: Final = (COSINE, JACCARD)
+"""By these, no vector is farther than one of zeros. The graph cannot compare such a vector, and leaves it out."""
 
 
 class Entries:
@@ -55,11 +56,11 @@ class Entries:
         live = len(self.slots)
         return len(self.keys) - live > max(live // 2, DEAD_MIN) or (bool(self.keys) and not live and bool(self.odd))
 
-    def put(self, keys: Sequence[bytes], vectors: Sequence[bytes | None]) -> None:
+    def put(self, keys: Sequence[bytes], vectors: Sequence[bytes | str | None]) -> None:
         """Give each of some different rows this vector, or none."""
-        new: list[tuple[bytes, bytes, int]] = []
+        new: list[tuple[bytes, bytes | str, int]] = []
         for key, vector in zip(keys, vectors, strict=True):
-            digest = 0 if vector is None else xxh3_64_intdigest(vector)
+            digest = 0 if vector is None else xxh3_64_intdigest(vector.encode() if isinstance(vector, str) else vector)
             slot = self.slots.get(key)
             if slot is not None:
                 if vector is not None and self.digests[slot] == digest:
@@ -70,35 +71,36 @@ class Entries:
                 self.odd.pop(key)
             if vector is None:
                 continue
-            if self.graph is None:
-                self.graph = Graph.empty(self.metric, len(vector) // 4, self.definition.links, self.definition.breadth)
-            if len(vector) == 4 * self.graph.dimensions:
+            dimensions = len(vector) // self.metric.kind.width
+            if self.graph is None and dimensions:
+                self.graph = Graph.empty(self.metric, dimensions, self.definition.links, self.definition.breadth)
+            if self.graph is not None and dimensions == self.graph.dimensions:
                 new.append((key, vector, digest))
             else:
                 self.odd[key] = None
         if new:
             self._add(new)
 
-    def _add(self, new: Sequence[tuple[bytes, bytes, int]]) -> None:
+    def _add(self, new: Sequence[tuple[bytes, bytes | str, int]]) -> None:
         assert self.graph is not None, "the first vector has made it"
         rows, squares = self._prepared([vector for _, vector, _ in new], self.graph)
         kept = []
         for number, ((key, _, digest), square) in enumerate(zip(new, squares, strict=True)):
             if square > _SQUARE_MAX:
                 self.odd[key] = None
-            elif square or self.metric is not COSINE:  # without a direction the distance is NaN, which sorts last
+            elif square or self.metric.measure not in _ZEROS_LAST:
                 self.slots[key] = len(self.keys)
                 self.keys.append(key)
                 self.digests.append(digest)
                 kept.append(number)
         self.graph.add(rows if len(kept) == len(new) else rows[kept])
 
-    def _prepared(self, vectors: Sequence[bytes], graph: Graph) -> tuple[Any, list[float]]:
+    def _prepared(self, vectors: Sequence[Any], graph: Graph) -> tuple[Any, list[float]]:
         """The vectors as the graph takes them, and the squares of their lengths."""
-        rows = matrix_of(vectors, graph.dimensions)
+        rows = self.metric.kind.matrix_of(vectors, graph.dimensions)
         with np.errstate(all="ignore"):
             squares = np.vecdot(rows, rows)
-            return rows / np.sqrt(squares)[:, None] if self.metric is COSINE else rows, squares.tolist()
+            return rows / np.sqrt(squares)[:, None] if self.metric.measure is COSINE else rows, squares.tolist()
 
     def drop_graph(self) -> None:
         """Free the vectors, which takes long where they are many."""
@@ -112,16 +114,16 @@ class Entries:
         """Whether `nearest` may run on the event loop."""
         return self.graph is None or self.graph.is_quick(self._with_dead(count), breadth)
 
-    def nearest(self, around: bytes, count: int, breadth: int) -> tuple[list[bytes], float] | None:
+    def nearest(self, around: bytes | str, count: int, breadth: int) -> tuple[list[bytes], float] | None:
         """The keys of the `count` nearest vectors, and a distance below which there is no other one.
 
         None: the graph cannot compare its vectors with this one.
         """
         graph = self.graph
-        if graph is None or len(around) != 4 * graph.dimensions:
+        if graph is None or len(around) != self.metric.kind.width * graph.dimensions:
             return None
         (query,), (square,) = self._prepared([around], graph)
-        if square > _SQUARE_MAX or (not square and self.metric is COSINE):
+        if square > _SQUARE_MAX or (not square and self.metric.measure in _ZEROS_LAST):
             return None
         asked = self._with_dead(count)
         while count < len(self.slots):
@@ -130,4 +132,4 @@ class Entries:
             if 4 * len(keys) >= 3 * count:
                 return keys, last - self.metric.error_at(last)
             asked *= 2
-        return list(self.slots), math.inf
+        return list(self.slots), 1.0 if self.metric.measure is JACCARD else math.inf

@@ -15,7 +15,7 @@ from typing import Any, Final
 import faiss
 import numpy as np
 
-from shardforge.sql.types.contrib.vector_metrics import COSINE, INNER_PRODUCT, L1, L2, Metric
+from shardforge.sql.types.contrib.vector_metrics import COSINE, INNER_PRODUCT, JACCARD, L1, L2, Metric
 
 SMALL_NUMBERS: Final = 2_000_000
 """So many numbers are compared in under a millisecond. A graph that has no more links none."""
@@ -32,6 +32,7 @@ _KINDS: Final = {
     INNER_PRODUCT: faiss.METRIC_INNER_PRODUCT,
     COSINE: faiss.METRIC_INNER_PRODUCT,  # of unit vectors
     L1: faiss.METRIC_L1,
+    JACCARD: faiss.METRIC_Jaccard,
 }
 
 
@@ -43,7 +44,7 @@ class Graph:
         self.dimensions: int = linked.d
         self.size: int = linked.ntotal
         self.linked: int = linked.ntotal
-        self._metric = metric
+        self._measure = metric.measure
         self._hnsw = linked
         self._links: int = linked.hnsw.nb_neighbors(1)
         self._blocks: deque[Any] = deque()
@@ -54,7 +55,7 @@ class Graph:
     @classmethod
     def empty(cls, metric: Metric, dimensions: int, links: int, breadth: int) -> Graph:
         """A graph in which a vector gets `links` neighbours, chosen among `breadth`."""
-        linked = faiss.IndexHNSWFlat(dimensions, links, _KINDS[metric])
+        linked = faiss.IndexHNSWFlat(dimensions, links, _KINDS[metric.measure])
         linked.hnsw.efConstruction = breadth
         return cls(metric, linked)
 
@@ -122,7 +123,7 @@ class Graph:
         The walk through the graph keeps `breadth` candidates. Where that would take as long, all vectors are compared.
         """
         faiss.omp_set_num_threads(1)
-        kind, query = _KINDS[self._metric], around.reshape(1, -1)
+        kind, query = _KINDS[self._measure], around.reshape(1, -1)
         found = [self._nearest_linked(query, min(count, self.linked), max(breadth, 2 * count))] if self.linked else []
         for number, block in enumerate(self._blocks):
             start = self._first + number * self._block_rows
@@ -132,13 +133,13 @@ class Graph:
                 scores, slots = faiss.knn(query, rows, min(count, len(rows)), kind)
                 found.append((scores, slots + first))
         scores, slots = (np.concatenate(part, axis=1)[0] for part in zip(*found, strict=True))
-        if kind == faiss.METRIC_INNER_PRODUCT:
+        if self._measure in (INNER_PRODUCT, COSINE, JACCARD):  # Faiss gives their similarity
             scores = -scores
         best = np.argsort(scores, kind="stable")[:count]
         last = float(scores[best[-1]])
-        if self._metric is L2:
+        if self._measure is L2:
             last = math.sqrt(max(last, 0.0))
-        return slots[best].tolist(), last + 1 if self._metric is COSINE else last
+        return slots[best].tolist(), last + 1 if self._measure in (COSINE, JACCARD) else last
 
     def _nearest_linked(self, query: Any, count: int, breadth: int) -> tuple[Any, Any]:
         if self._walks(breadth):

@@ -119,7 +119,7 @@ class VectorIndex:
 
     # ---- searching ---------------------------------------------------------------------------------
 
-    async def propose(self, transaction: Transaction, around: bytes, count: int, breadth: int) -> Proposal | None:
+    async def propose(self, transaction: Transaction, around: bytes | str, count: int, breadth: int) -> Proposal | None:
         """See `VectorSearch.propose`."""
         await self._changes.pull(await transaction.read_timestamp())
         async with self._lock:

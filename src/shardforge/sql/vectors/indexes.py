@@ -75,7 +75,7 @@ class VectorIndexes:
         return self._limit - self.memory
 
     async def propose(
-        self, table: Table, index: Index, transaction: Transaction, around: bytes, count: int, breadth: int
+        self, table: Table, index: Index, transaction: Transaction, around: bytes | str, count: int, breadth: int
     ) -> Proposal | None:
         """See `VectorSearch.propose`."""
         kept = self._kept(definition_of(table, index))

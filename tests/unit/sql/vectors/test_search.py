@@ -16,8 +16,10 @@ import psycopg
 import pytest
 
 from shardforge.config import Config
+from shardforge.sql.functions.contrib.vector import vector_function
 from shardforge.sql.session.session import Session
-from shardforge.sql.types.contrib import vector_math
+from shardforge.sql.types import oids
+from shardforge.sql.types.contrib.vector import BITS
 from shardforge.sql.types.contrib.vector_metrics import METRICS
 from shardforge.sql.vectors import changes, entries, graph
 from shardforge.sql.vectors.indexes import VectorIndexes
@@ -89,9 +91,42 @@ async def checked(session: Session, query: str, most: int = 100, params: tuple[A
 def test_a_batch_has_the_distances_of_single_rows(name: str, dimensions: int) -> None:
     matrix = np.random.default_rng(dimensions).normal(size=(50, dimensions)).astype("<f4")
     matrix[7] = 0
-    around, *vectors = (row.tobytes() for row in matrix)
-    single = [getattr(vector_math, name)(vector, around) for vector in vectors]
+    kind: Any = METRICS[name].kind
+    around, *vectors = ("".join(np.where(row > 0, "1", "0")) if kind is BITS else kind.vector_of(row) for row in matrix)
+    bare = name.removeprefix("vector_").removeprefix("halfvec_")
+    single = [vector_function(bare, oids.BIT if kind is BITS else kind.oid)(vector, around) for vector in vectors]
     assert METRICS[name].distances(vectors, around).tolist() == pytest.approx(single, rel=1e-6, abs=1e-7, nan_ok=True)
+
+
+async def test_indexes_of_half_precision_and_of_bits_find_the_nearest() -> None:
+    bits = "('x' || md5(id::text))::bit(24)"
+    columns = "alter table t add h halfvec(4), add b bit(24)", f"update t set h = v, b = {bits}"
+    searches = [
+        *(("h", name.replace("vector", "halfvec"), operator, AROUND) for operator, name in CLASSES.items()),
+        ("(v::halfvec(4))", "halfvec_cosine_ops", "<=>", AROUND),
+        ("(subvector(v, 1, 2)::vector(2))", "vector_l2_ops", "<->", f"subvector({AROUND}::vector, 1, 2)"),
+        ("(binary_quantize(v)::bit(4))", "bit_hamming_ops", "<~>", f"binary_quantize({AROUND}::vector)"),
+        ("b", "bit_hamming_ops", "<~>", "x'a5c31e'"),
+        ("b", "bit_jaccard_ops", "<%>", "x'a5c31e'"),
+    ]
+    async with filled(*columns, "insert into t values (0, 0, null, '[0,0,0,0]', x'000000')") as (session, _):
+        for value, name, operator, around in searches:
+            await define(session, f"create index near on t using hnsw ({value} {name})")
+            distance = f"{value} {operator} {around}"
+            await checked(session, f"select id from t where {distance} < 9 order by {distance}, id limit 5", ROWS // 3)
+            await run(session, "drop index near")
+
+
+async def test_a_program_for_the_former_version_goes_on_working() -> None:
+    async with running_node(MEMORY) as node:
+        session = session_of(node)
+        await run(session, "create extension vector version '0.5.1'")
+        await run(session, "create function hamming_distance(bit, bit) returns int language sql return -1")
+        calls = "select l2_distance('[0]', '[2]'), hamming_distance(b'1', b'0'), b'1' <~> b'0', extversion"
+        query = f"{calls} from pg_extension where extname = 'vector'"
+        assert await run(session, query) == [(2.0, -1, 1.0, "0.5.1")]
+        await run(session, "alter extension vector update")
+        assert await run(session, query) == [(2.0, -1, 1.0, "0.8.1")]
 
 
 async def test_without_an_index_the_answers_are_those_of_single_rows() -> None:

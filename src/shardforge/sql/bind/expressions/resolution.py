@@ -283,6 +283,9 @@ def resolve_function(
 
 def choose(actual: tuple[int, ...], candidates: Sequence[FunctionCandidate]) -> FunctionCandidate | Ambiguous | Missing:
     """The function for arguments of these types among those that take so many."""
+    earlier = [c for c in candidates if c.row.oid not in pgdata.LATER_VECTOR_OIDS]
+    if len(earlier) < len(candidates) and (found := choose(actual, earlier)) is not MISSING:
+        return found
     for exact in candidates:
         if exact.types == actual:
             return AMBIGUOUS if exact.has_twin else exact

@@ -3,27 +3,41 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types import oids
 
-_FUNCTIONS: Final = (
-    "l2_distance inner_product cosine_distance l1_distance vector_dims vector_norm vector_add vector_sub vector_mul"
-    " vector_lt vector_le vector_eq vector_ne vector_ge vector_gt vector_cmp vector_l2_squared_distance"
-    " vector_negative_inner_product vector_spherical_distance vector array_to_vector vector_to_float4"
-).split()
+_BARE: Final = "l2_distance inner_product cosine_distance l1_distance l2_normalize binary_quantize subvector"
+_PREFIXED: Final = (
+    "add sub mul concat lt le eq ne ge gt cmp l2_squared_distance negative_inner_product spherical_distance to_float4"
+)
+_SOURCES: Final = {
+    **{name: (name, f"halfvec_{name}") for name in _BARE.split()},
+    **{name: (f"vector_{name}", f"halfvec_{name}") for name in _PREFIXED.split()},
+    "dims": ("vector_dims", "halfvec_vector_dims"),
+    "norm": ("vector_norm", "halfvec_l2_norm"),
+    "sized": ("vector", "halfvec"),
+    "from_array": ("array_to_vector", "array_to_halfvec"),
+    "to_other_precision": ("vector_to_halfvec", "halfvec_to_vector"),
+}
+"""The functions of `vector_math`, each with its `prosrc` for vector and for halfvec."""
 
 
-def vector_function(name: str) -> Callable[..., Any]:
-    """A function of `vector_math`."""
-    found: Callable[..., Any] = getattr(import_module("shardforge.sql.types.contrib.vector_math"), name)
-    return found
+def vector_function(name: str, type_oid: int) -> Callable[..., Any]:
+    """A function of `vector_math`, for the vectors of one type."""
+    module = import_module("shardforge.sql.types.contrib.vector_math")
+    return partial(getattr(module, name), module.TYPES[type_oid])
 
 
-def _factory(name: str) -> Callable[[tuple[int, ...], int], Callable[..., Any]]:
-    return lambda arg_types, result_type: vector_function(name)
+def _register(source: str, name: str, type_oid: int) -> None:
+    implements(source, typed=True)(lambda arg_types, result_type: vector_function(name, type_oid))
 
 
-for _name in _FUNCTIONS:
-    implements(_name, typed=True)(_factory(_name))
+for _name, (_single, _half) in _SOURCES.items():
+    _register(_single, _name, oids.VECTOR)
+    _register(_half, _name, oids.HALFVEC)
+for _name in ("hamming_distance", "jaccard_distance"):
+    _register(_name, _name, oids.BIT)

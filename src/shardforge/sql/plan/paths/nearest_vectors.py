@@ -42,14 +42,14 @@ _SLOPES: Final = {
 
 
 def _function(expression: Any) -> str:
-    """The name of the built-in function that an expression calls, or ""."""
+    """The `prosrc` of the built-in function that an expression calls, or ""."""
     row = pgdata.proc_by_oid(expression.proc) if isinstance(expression, tree.Call) else None
-    return "" if row is None else row.proname
+    return "" if row is None else row.prosrc
 
 
 def is_vector_distance(key: Expression) -> bool:
     """Whether an expression is one of the distances of extension vector."""
-    return isinstance(key, tree.Call) and _function(key) in DISTANCES.values() and key.args[0].type == oids.VECTOR
+    return _function(key) in DISTANCES.values()
 
 
 def with_nearest_vectors(node: Node, distance: Expression, top: Top) -> Node:
@@ -265,7 +265,10 @@ def _bounds(
     Drivers send a vector that stands twice as two parameters, so each bound holds only if these turn out equal.
     """
     rows = {column for below in nodes.all_below(node) for column in below.columns}
-    differs = next(row.oprcode for row in pgdata.operators("vector") if row.oprname == "<>")
+    measured = pgdata.proc_by_oid(distance.proc)
+    assert measured is not None, "`is_vector_distance` has found it"
+    unequal = pgdata.operators_named("<>", pgdata.CORE | {"vector"})
+    differs = next(row.oprcode for row in unequal if (row.oprleft, row.oprright) == measured.proargtypes)
     for condition in conditions:
         for part in walk.nodes(condition):
             if isinstance(part, tree.Call) and part.proc == distance.proc and vector in part.args:

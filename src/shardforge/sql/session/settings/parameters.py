@@ -123,6 +123,15 @@ def _integer(low: int, high: int) -> Callable[[str], str]:
 _INTERVAL = re.compile(r"interval\s*'([^']*)'", re.IGNORECASE)
 
 
+def _real(low: float, high: float) -> Callable[[str], str]:
+    def normalize(value: str) -> str:
+        if not low <= float(value) <= high:
+            raise ValueError
+        return f"{float(value):g}"
+
+    return normalize
+
+
 def _time_zone(value: str) -> str:
     if not value.lower().startswith("interval"):
         return timezone_setting(value)
@@ -294,6 +303,11 @@ _TABLE = [
     Parameter("session_replication_role", "origin", _one_of("origin", "replica", "local")),
     Parameter("shardforge.as_of_system_time", "", _past),
     Parameter("hnsw.ef_search", "40", _integer(1, 1000)),
+    Parameter("hnsw.iterative_scan", "off", _one_of("off", "relaxed_order", "strict_order")),
+    Parameter("hnsw.max_scan_tuples", "20000", _integer(1, 2**31 - 1)),
+    Parameter("hnsw.scan_mem_multiplier", "1", _real(1, 1000)),
+    Parameter("ivfflat.iterative_scan", "off", _one_of("off", "relaxed_order")),
+    Parameter("ivfflat.max_probes", "32768", _integer(1, 32_768)),
     Parameter("ivfflat.probes", "1", _integer(1, 32_768)),
     Parameter("plpgsql.check_asserts", "on", switch),
     Parameter("plpgsql.extra_errors", "none", _extra_checks),

@@ -1,12 +1,12 @@
-"""vector: numbers of single precision, of extension vector. A value is their bytes, which numpy reads as they are.
+"""vector and halfvec: numbers of single and half precision. A value is their bytes, which numpy reads as they are.
 
-Source: pgvector 0.5.1, src/vector.c.
+Source: pgvector 0.8.1, src/vector.c and src/halfvec.c.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -17,7 +17,7 @@ from shardforge.sql.types.base import Codec, Coercion, Output, TypeSettings, bad
 from shardforge.sql.types.registry import codec
 
 DIMENSIONS_MAX: Final = 16_000
-_FORM: Final = np.dtype("<f4")
+_SINGLE: Final = np.dtype("<f4")
 _HEAD: Final = struct.Struct("!HH")
 
 
@@ -26,115 +26,132 @@ def data_error(message: str) -> QueryError:
     return QueryError(message, "22000")
 
 
-def numbers_of(value: bytes) -> Any:
-    """The numbers as an array of numpy."""
-    return np.frombuffer(value, _FORM)
+class VectorType:
+    """One of the two types. Both compute in single precision."""
 
+    def __init__(self, oid: int, name: str, width: int) -> None:
+        """`width`: the bytes of a number."""
+        self.oid, self.name, self.width = oid, name, width
+        self.form = np.dtype(f"<f{width}")
 
-def matrix_of(values: Iterable[bytes], dimensions: int) -> Any:
-    """Vectors of so many dimensions as the rows of an array."""
-    return np.frombuffer(b"".join(values), _FORM).reshape(-1, dimensions)
+    def numbers_of(self, value: bytes) -> Any:
+        """The numbers as an array of numpy."""
+        return np.frombuffer(value, self.form).astype(_SINGLE, copy=False)
 
+    def matrix_of(self, values: Sequence[bytes], dimensions: int) -> Any:
+        """Vectors of so many dimensions as the rows of an array."""
+        return self.numbers_of(b"".join(values)).reshape(-1, dimensions)
 
-def different_dimensions(left: bytes, right: bytes) -> QueryError:
-    """The error for two vectors that cannot be compared."""
-    return data_error(f"different vector dimensions {len(left) // 4} and {len(right) // 4}")
+    def different_dimensions(self, left: bytes, right: bytes) -> QueryError:
+        """The error for two vectors that have no distance."""
+        return data_error(f"different {self.name} dimensions {len(left) // self.width} and {len(right) // self.width}")
 
+    def vector_of(self, numbers: Iterable[float] | Any, words: Sequence[str] = ()) -> bytes:
+        """The vector with these numbers, which were written as `words`. Raises: 22000, 22003, 54000."""
+        with np.errstate(over="ignore"):
+            singles = np.asarray(numbers, _SINGLE)
+            found = singles.astype(self.form, copy=False)
+        if not found.size:
+            raise data_error(f"{self.name} must have at least 1 dimension")
+        if found.size > DIMENSIONS_MAX:
+            raise QueryError(f"{self.name} cannot have more than {DIMENSIONS_MAX} dimensions", "54000")
+        if not np.isfinite(found).all():
+            at = int(np.argmin(np.isfinite(found)))
+            word = words[at].strip() if words else f"{singles[at]:g}"
+            if not word[-1].isalpha():
+                raise QueryError(f'"{word}" is out of range for type {self.name}', "22003")
+            raise data_error(f"{'NaN' if np.isnan(found[at]) else 'infinite value'} not allowed in {self.name}")
+        return found.tobytes()
 
-def vector_of(numbers: Iterable[float] | Any) -> bytes:
-    """The vector with these numbers. Raises: 22000, 54000."""
-    with np.errstate(over="ignore"):
-        found = np.asarray(numbers, _FORM)
-    if not found.size:
-        raise data_error("vector must have at least 1 dimension")
-    if found.size > DIMENSIONS_MAX:
-        raise QueryError(f"vector cannot have more than {DIMENSIONS_MAX} dimensions", "54000")
-    if not np.isfinite(found).all():
-        what = "NaN" if np.isnan(found).any() else "infinite value"
-        raise data_error(f"{what} not allowed in vector")
-    return found.tobytes()
+    def order_of(self, value: bytes) -> tuple[float, ...]:
+        """The sort key of a vector: its numbers in order."""
+        return tuple(self.numbers_of(value).tolist())
 
+    def as_codec(self) -> Codec:
+        """The type's formats."""
+        return Codec(
+            self.oid,
+            plain(self._parse),
+            self._writer,
+            plain(self._receive),
+            plain(self._send),
+            sort_key=self.order_of,
+            coercion=self._coercion,
+            typmod_in=self._typmod,
+            typmod_out=lambda typmod: f"({typmod})",
+        )
 
-def _parse(text: str) -> bytes:
-    def malformed(detail: str = "") -> QueryError:
-        return QueryError(f'malformed vector literal: "{text}"', "22P02", detail=detail)
+    def _parse(self, text: str) -> bytes:
+        def malformed(detail: str = "") -> QueryError:
+            return QueryError(f'invalid input syntax for type {self.name}: "{text}"', "22P02", detail=detail)
 
-    inside = text.strip()
-    if not inside.startswith("["):
-        raise malformed('Vector contents must start with "[".')
-    end = inside.find("]")
-    if end < 0:
-        raise malformed("Unexpected end of input.")
-    if inside[end + 1 :]:
-        raise malformed("Junk after closing right brace.")
-    if not inside[1:end].strip():
-        raise data_error("vector must have at least 1 dimension")
-    words = inside[1:end].split(",")
-    try:
-        return vector_of([float(word) for word in words])
-    except ValueError:
-        if not all(word.strip() for word in words):
+        inside = text.strip()
+        if not inside.startswith("["):
+            raise malformed('Vector contents must start with "[".')
+        end = inside.find("]")
+        if end < 0:
+            raise malformed()
+        if inside[end + 1 :]:
+            raise malformed("Junk after closing right brace.")
+        words = inside[1:end].split(",") if inside[1:end].strip() else []
+        try:
+            return self.vector_of([float(word) for word in words], words)
+        except ValueError:
             raise malformed() from None
-        raise QueryError(f'invalid input syntax for type vector: "{text}"', "22P02") from None
+
+    def _writer(self, settings: TypeSettings) -> Output:
+        number = codec(oids.FLOAT4).output(settings)
+        return lambda value: f"[{','.join(map(number, self.numbers_of(value).tolist()))}]"
+
+    def _receive(self, data: bytes) -> bytes:
+        if len(data) < _HEAD.size:
+            raise cut_short()
+        count, unused = _HEAD.unpack_from(data)
+        if len(data) < _HEAD.size + self.width * count:
+            raise cut_short()
+        if unused or len(data) > _HEAD.size + self.width * count:
+            raise bad_binary()
+        return self.vector_of(np.frombuffer(data, self.form.newbyteorder(), count, _HEAD.size))
+
+    def _send(self, value: bytes) -> bytes:
+        return _HEAD.pack(len(value) // self.width, 0) + np.frombuffer(value, self.form).byteswap().tobytes()
+
+    def _coercion(self, typmod: int, explicit: bool) -> Coercion:
+        del explicit
+
+        def check(value: bytes) -> bytes:
+            if len(value) != self.width * typmod:
+                raise data_error(f"expected {typmod} dimensions, not {len(value) // self.width}")
+            return value
+
+        return check
+
+    def _typmod(self, numbers: list[int]) -> int:
+        if len(numbers) != 1:
+            raise QueryError("invalid type modifier", "22023")
+        if numbers[0] < 1:
+            raise QueryError(f"dimensions for type {self.name} must be at least 1", "22023")
+        if numbers[0] > DIMENSIONS_MAX:
+            raise QueryError(f"dimensions for type {self.name} cannot exceed {DIMENSIONS_MAX}", "22023")
+        return numbers[0]
 
 
-def _writer(settings: TypeSettings) -> Output:
-    number = codec(oids.FLOAT4).output(settings)
-    return lambda value: f"[{','.join(map(number, numbers_of(value).tolist()))}]"
+class BitVectors:
+    """Values of type bit, as vectors of zeros and ones."""
+
+    width = 1
+
+    def matrix_of(self, values: Sequence[str], dimensions: int) -> Any:
+        """Strings of so many bits as the rows of an array."""
+        bits = np.frombuffer("".join(values).encode(), np.uint8) & 1
+        return bits.astype(_SINGLE).reshape(len(values), dimensions)
+
+    def different_dimensions(self, left: str, right: str) -> QueryError:
+        """The error for two strings that have no distance."""
+        return data_error(f"different bit lengths {len(left)} and {len(right)}")
 
 
-def _receive(data: bytes) -> bytes:
-    if len(data) < _HEAD.size:
-        raise cut_short()
-    count, unused = _HEAD.unpack_from(data)
-    if len(data) < _HEAD.size + 4 * count:
-        raise cut_short()
-    if unused or len(data) > _HEAD.size + 4 * count:
-        raise bad_binary()
-    return vector_of(np.frombuffer(data, ">f4", count, _HEAD.size))
-
-
-def _send(value: bytes) -> bytes:
-    numbers: bytes = numbers_of(value).astype(">f4").tobytes()
-    return _HEAD.pack(len(value) // 4, 0) + numbers
-
-
-def _coercion(typmod: int, explicit: bool) -> Coercion:
-    del explicit
-
-    def check(value: bytes) -> bytes:
-        if len(value) != 4 * typmod:
-            raise data_error(f"expected {typmod} dimensions, not {len(value) // 4}")
-        return value
-
-    return check
-
-
-def _typmod(numbers: list[int]) -> int:
-    if len(numbers) != 1:
-        raise QueryError("invalid type modifier", "22023")
-    if numbers[0] < 1:
-        raise QueryError("dimensions for type vector must be at least 1", "22023")
-    if numbers[0] > DIMENSIONS_MAX:
-        raise QueryError(f"dimensions for type vector cannot exceed {DIMENSIONS_MAX}", "22023")
-    return numbers[0]
-
-
-def order_of(value: bytes) -> tuple[float, ...]:
-    """The sort key of a vector: its numbers in order."""
-    return tuple(numbers_of(value).tolist())
-
-
-CODECS: Final = (
-    Codec(
-        oids.VECTOR,
-        plain(_parse),
-        _writer,
-        plain(_receive),
-        plain(_send),
-        sort_key=order_of,
-        coercion=_coercion,
-        typmod_in=_typmod,
-        typmod_out=lambda typmod: f"({typmod})",
-    ),
-)
+VECTOR: Final = VectorType(oids.VECTOR, "vector", 4)
+HALFVEC: Final = VectorType(oids.HALFVEC, "halfvec", 2)
+BITS: Final = BitVectors()
+CODECS: Final = (VECTOR.as_codec(), HALFVEC.as_codec())

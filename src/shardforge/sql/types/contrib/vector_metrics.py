@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from shardforge.sql.types.contrib.vector import different_dimensions, matrix_of, numbers_of
-from shardforge.sql.types.contrib.vector_classes import distance_of_class
+from shardforge.sql.types.contrib.vector import BITS, HALFVEC, VECTOR, BitVectors, VectorType
+from shardforge.sql.types.contrib.vector_classes import DISTANCES, distance_of_class
 
 
 def _l2(rows: Any, around: Any) -> Any:
@@ -34,32 +34,49 @@ def _l1(rows: Any, around: Any) -> Any:
     return np.abs(rows - around).sum(axis=1).astype("f8")
 
 
-class Metric(NamedTuple):
-    """One distance. `rounding` is its absolute error near 0, where a relative one says too little."""
+def _jaccard(rows: Any, around: Any) -> Any:
+    shared = np.vecdot(rows, around).astype("f8")
+    return 1 - shared / np.maximum(rows.sum(axis=1) + around.sum() - shared, 1)
 
-    function: str
+
+class Measure(NamedTuple):
+    """A distance between rows of numbers. `rounding` is its absolute error near 0, where a relative one says little."""
+
     of_rows: Callable[[Any, Any], Any]
     rounding: float = 0.0
 
-    def distances(self, vectors: Sequence[bytes], around: bytes) -> Any:
+
+class Metric(NamedTuple):
+    """A distance between the values of one type."""
+
+    measure: Measure
+    kind: VectorType | BitVectors
+
+    def distances(self, vectors: Sequence[Any], around: Any) -> Any:
         """The distance of each vector, as an array. Raises: 22000 when dimensions differ."""
+        kind, dimensions = self.kind, len(around) // self.kind.width
         if set(map(len, vectors)) - {len(around)}:
-            raise different_dimensions(next(one for one in vectors if len(one) != len(around)), around)
+            raise kind.different_dimensions(next(one for one in vectors if len(one) != len(around)), around)
         with np.errstate(all="ignore"):
-            return self.of_rows(matrix_of(vectors, len(around) // 4), numbers_of(around))
+            return self.measure.of_rows(kind.matrix_of(vectors, dimensions), kind.matrix_of([around], dimensions)[0])
 
     def error_at(self, distance: float) -> float:
         """How far two ways of summing in single precision may disagree about a distance."""
-        return abs(distance) * 1e-5 + self.rounding
+        return abs(distance) * 1e-5 + self.measure.rounding
 
 
-L2: Final = Metric("l2_distance", _l2)
-INNER_PRODUCT: Final = Metric("vector_negative_inner_product", _negative_inner_product)
-COSINE: Final = Metric("cosine_distance", _cosine, 1e-6)
-L1: Final = Metric("l1_distance", _l1)
+L2: Final = Measure(_l2)
+INNER_PRODUCT: Final = Measure(_negative_inner_product)
+COSINE: Final = Measure(_cosine, 1e-6)
+L1: Final = Measure(_l1)
+JACCARD: Final = Measure(_jaccard, 1e-6)
 
-METRICS: Final = {metric.function: metric for metric in (L2, INNER_PRODUCT, COSINE, L1)}
-"""By the name of the operator's function."""
+METRICS: Final = {
+    DISTANCES[f"{kind.name}_{name}_ops"]: Metric(measure, kind)
+    for kind in (VECTOR, HALFVEC)
+    for name, measure in (("l2", L2), ("ip", INNER_PRODUCT), ("cosine", COSINE), ("l1", L1))
+} | {"hamming_distance": Metric(L1, BITS), "jaccard_distance": Metric(JACCARD, BITS)}
+"""By the `prosrc` of the operator's function."""
 
 
 def metric_of_class(operator_class: str) -> Metric:
@@ -70,13 +87,13 @@ def metric_of_class(operator_class: str) -> Metric:
 class NearestSoFar:
     """The least distances from one vector among those that were seen, `wanted` at most."""
 
-    def __init__(self, metric: Metric, around: bytes, wanted: int) -> None:
+    def __init__(self, metric: Metric, around: bytes | str, wanted: int) -> None:
         self._metric = metric
         self._around = around
         self._wanted = wanted
         self._least: Any = np.empty(0)
 
-    def admit(self, vectors: Sequence[bytes | None]) -> list[int]:
+    def admit(self, vectors: Sequence[bytes | str | None]) -> list[int]:
         """See more vectors: the places of those that may be among the nearest in the end. Raises: 22000."""
         present = [vector for vector in vectors if vector is not None]
         distances = self._metric.distances(present, self._around)
