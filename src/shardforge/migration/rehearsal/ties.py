@@ -33,7 +33,9 @@ def is_ordered(select: Node) -> bool:
 
 def _reads_in_order(select: Node) -> bool:
     match select.get("fromClause"):
-        case [{"RangeSubselect": {"subquery": {"SelectStmt": inner}}}]:
+        case [{"RangeSubselect": {"subquery": {"SelectStmt": inner}}}] if not trees.find(
+            select.get("whereClause"), "SubLink"
+        ):
             return (
                 "groupClause" not in select and not trees.find(select.get("targetList"), "over") and is_ordered(inner)
             )

@@ -75,7 +75,7 @@ _DEFINITIONS: Final = """
 
 
 def _words(text: str) -> set[str]:
-    text = text.lower()
+    text = re.sub(r"\bversion\b(?!\()", "", text.lower())  # many columns have that function's name
     return {*_WORD.findall(text), *re.findall(r'"([^"\n]+)"', text), *re.findall(r"\w[\w$]*", text)}
 
 

@@ -7,13 +7,13 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from postgast import PgQueryError, fingerprint
 from xxhash import xxh3_64_intdigest
 
 from shardforge.errors import QueryError
 from shardforge.migration.rehearsal.logs import Entry
 from shardforge.migration.rehearsal.sessions import LoggedSession
 from shardforge.sql.parse import parse
+from shardforge.sql.parse.libpg_query import fingerprint
 
 GREETING: Final = "SET application_name = 'shardforge migrate'"
 KINDS_MAX: Final = 20_000
@@ -80,7 +80,7 @@ class Workload:
             elif not session.is_tool and session.database in ("", self._database):
                 try:
                     self._message(session, text, _parameters(entry.detail))
-                except (QueryError, PgQueryError, RecursionError, UnicodeError):
+                except (QueryError, RecursionError, UnicodeError):
                     self.unreadable += 1
 
     def _session(self, entry: Entry) -> LoggedSession:
@@ -103,7 +103,10 @@ class Workload:
         session.end_message()
 
     def _count(self, sample: Sample) -> None:
-        key, written = fingerprint(sample.text).fingerprint, repr(sample)
+        key, written = fingerprint(sample.text), repr(sample)
+        if key is None:
+            self.unreadable += 1
+            return
         fits = self._bytes + len(written) <= _SAMPLE_BYTES_MAX
         if key not in self.kinds and not (fits and len(self.kinds) < KINDS_MAX):
             self.left_out += 1

@@ -130,6 +130,7 @@ async def alter_extension(ddl: Ddl, node: Node) -> str:
     found = find_extension(ddl, node["extname"])
     version = _version(found.name, _options(node))
     if version != found.version:
+        found = await ddl.lock_type(found, TableLockMode.ACCESS_EXCLUSIVE)
         await ddl.put(replace(found, version=version))
     else:
         ddl.notice(f'version "{found.version}" of extension "{found.name}" is already installed')

@@ -55,6 +55,15 @@ class _DeparseResult(ctypes.Structure):
     _fields_ = [("query", ctypes.c_char_p), ("error", ctypes.POINTER(_Error))]
 
 
+class _FingerprintResult(ctypes.Structure):
+    _fields_ = [
+        ("fingerprint", ctypes.c_uint64),
+        ("fingerprint_str", ctypes.c_char_p),
+        ("stderr_buffer", ctypes.c_char_p),
+        ("error", ctypes.POINTER(_Error)),
+    ]
+
+
 @cache
 def _library() -> Any:
     spec = importlib.util.find_spec("postgast")
@@ -74,6 +83,10 @@ def _library() -> Any:
     library.pg_query_normalize.restype = _DeparseResult  # it has the same fields
     library.pg_query_free_normalize_result.argtypes = [_DeparseResult]
     library.pg_query_free_normalize_result.restype = None
+    library.pg_query_fingerprint.argtypes = [ctypes.c_char_p]
+    library.pg_query_fingerprint.restype = _FingerprintResult
+    library.pg_query_free_fingerprint_result.argtypes = [_FingerprintResult]
+    library.pg_query_free_fingerprint_result.restype = None
     return library
 
 
@@ -102,6 +115,16 @@ def normalize(text: str) -> str | None:
         return None if result.error else str(result.query.decode(errors="replace"))
     finally:
         library.pg_query_free_normalize_result(result)
+
+
+def fingerprint(text: str) -> int | None:
+    """A hash of a statement without its values and the lengths of its lists; None if it is no statement."""
+    library = _library()
+    result = library.pg_query_fingerprint(text.encode(errors="replace"))
+    try:
+        return None if result.error else int(result.fingerprint)
+    finally:
+        library.pg_query_free_fingerprint_result(result)
 
 
 def _in_pieces(address: int) -> bytes:

@@ -17,6 +17,7 @@ _PREFIXED: Final = (
 _SOURCES: Final = {
     **{name: (name, f"halfvec_{name}") for name in _BARE.split()},
     **{name: (f"vector_{name}", f"halfvec_{name}") for name in _PREFIXED.split()},
+    "send": ("vector_send", "halfvec_send"),
     "dims": ("vector_dims", "halfvec_vector_dims"),
     "norm": ("vector_norm", "halfvec_l2_norm"),
     "sized": ("vector", "halfvec"),

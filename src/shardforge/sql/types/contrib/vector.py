@@ -74,7 +74,7 @@ class VectorType:
             plain(self._parse),
             self._writer,
             plain(self._receive),
-            plain(self._send),
+            plain(self.send),
             sort_key=self.order_of,
             coercion=self._coercion,
             typmod_in=self._typmod,
@@ -113,7 +113,8 @@ class VectorType:
             raise bad_binary()
         return self.vector_of(np.frombuffer(data, self.form.newbyteorder(), count, _HEAD.size))
 
-    def _send(self, value: bytes) -> bytes:
+    def send(self, value: bytes) -> bytes:
+        """The binary form."""
         return _HEAD.pack(len(value) // self.width, 0) + np.frombuffer(value, self.form).byteswap().tobytes()
 
     def _coercion(self, typmod: int, explicit: bool) -> Coercion:

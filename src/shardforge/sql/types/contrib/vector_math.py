@@ -184,6 +184,9 @@ def sized(kind: VectorType, value: bytes, typmod: int, explicit: bool) -> Any:
     return apply_typmod(kind.oid, typmod, value, explicit)
 
 
+send: Final = VectorType.send
+
+
 def sum_with(kind: VectorType, total: tuple[int, Any] | None, value: bytes) -> tuple[int, Any]:
     """Add a vector to a running count and a sum in double precision. Raises: 22000."""
     numbers = kind.numbers_of(value).astype("f8")
