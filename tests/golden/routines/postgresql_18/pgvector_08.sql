@@ -106,8 +106,6 @@ select set_config('hnsw.iterative_scan', 'STRICT_ORDER', true), set_config('hnsw
 ---
 set ivfflat.iterative_scan = strict_order
 ---
-set client_min_messages = warning
----
 drop extension vector cascade
 ---
 select indexname from pg_indexes where tablename = 't'

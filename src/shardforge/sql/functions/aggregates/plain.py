@@ -123,8 +123,8 @@ def _sum(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementatio
         )
     if oid == oids.NUMERIC:
         return _folded(numeric_add)
-    if oid == oids.VECTOR:
-        return _folded(vector_function("vector_add"))
+    if oid in (oids.VECTOR, oids.HALFVEC):
+        return _folded(vector_function("add", oid))
     if oid == oids.FLOAT8:
         return _folded(float_arithmetic.add)
     if oid == oids.FLOAT4:
@@ -180,8 +180,8 @@ def _avg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementatio
             lambda state: numeric_div(Decimal(state[1]), Decimal(state[0])) if state[0] else None,
             many=lambda state, values: (state[0] + len(values), sum(values, state[1])),
         )
-    if oid == oids.VECTOR:
-        return AggregateImplementation(_nothing, vector_function("sum_with"), vector_function("mean"))
+    if oid in (oids.VECTOR, oids.HALFVEC):
+        return AggregateImplementation(_nothing, vector_function("sum_with", oid), vector_function("mean", oid))
     if oid == oids.NUMERIC:
         return AggregateImplementation(
             lambda: (0, Decimal(0)),
