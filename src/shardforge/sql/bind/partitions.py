@@ -6,10 +6,12 @@ What reads the bound tree sees the partitions' own tables. Rights are those on t
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 from shardforge.sql.bind.inheritance import attnums_by_name, has_children, is_private, members
-from shardforge.sql.bind.query.from_items import TABLE_OID, TableItem
+from shardforge.sql.bind.query.from_items import TABLE_OID, Pairs, TableItem
 from shardforge.sql.bind.scope import Node, Scope, Shared
+from shardforge.sql.bind.tables import with_virtual_columns
 from shardforge.sql.bind.tree import (
     ColumnId,
     ColumnRef,
@@ -25,6 +27,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
 from shardforge.sql.catalog.partitioning import PartitionMap, bound_order
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.types import oids
 
 
 def partitions_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
@@ -59,9 +62,10 @@ def attnums_in(table: Table, partition: Table) -> dict[int, int]:
 
 def table_item(scope: Scope, table: Table, alias: str, node: Node) -> TableItem:
     """A table in FROM, with its partitions or descendants unless ONLY is said."""
-    if (table.partitioning is None and not has_children(table)) or not node.get("inh"):
-        return TableItem(table, alias)
-    return PartitionedItem(scope.shared, table, alias)
+    alone = (table.partitioning is None and not has_children(table)) or not node.get("inh")
+    item = TableItem(table, alias) if alone else PartitionedItem(scope.shared, table, alias)
+    item.compute = partial(with_virtual_columns, scope.shared, table)
+    return item
 
 
 class PartitionedItem(TableItem):
@@ -73,11 +77,12 @@ class PartitionedItem(TableItem):
         super().__init__(table, alias)
         self._shared = shared
 
-    def _rows(self) -> Relation:
+    def _rows(self, used: Pairs) -> Relation:
         assert self.table is not None, "it is a table's"
-        used = self.used()
-        types = {column.attnum: column.type for column in (*self.columns, *self.system.values())}
-        scans = [self._scan(partition, attnums, within, types) for partition, attnums, within in self._leaves()]
+        types = {column.attnum: column.type for column in (*self.columns, *self.system.values())} | {
+            TABLE_OID: oids.OID
+        }
+        scans = [self._scan(partition, attnums, within, used, types) for partition, attnums, within in self._leaves()]
         if not scans:
             return Scan(self.table, self.alias or "", used)
         columns, kinds = tuple(column for column, _ in used), tuple(types[attnum] for _, attnum in used)
@@ -108,11 +113,11 @@ class PartitionedItem(TableItem):
                 waiting.append((partition, theirs, (*above, Within(known, partition.id, key))))
 
     def _scan(
-        self, partition: Table, attnums: dict[int, int], within: tuple[Within, ...], types: dict[int, int]
+        self, partition: Table, attnums: dict[int, int], within: tuple[Within, ...], used: Pairs, types: dict[int, int]
     ) -> tuple[Relation, tuple[ColumnId, ...]]:
         pairs: list[tuple[ColumnId, int]] = []
         outputs: list[tuple[ColumnId, Expression]] = []
-        for _, attnum in self.used():
+        for _, attnum in used:
             column = self._shared.new_column()
             there = attnums.get(attnum, 0) if attnum > 0 else attnum
             value: Expression = Const(None, types[attnum])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -18,10 +18,20 @@ from shardforge.sql.bind.expressions.casts import (
     type_name,
 )
 from shardforge.sql.bind.expressions.collation import ordered
-from shardforge.sql.bind.query.from_items import TABLE_OID, RelationItem
+from shardforge.sql.bind.query.from_items import ROW_KEY, TABLE_OID, Pairs, RelationItem
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Shared, Visible
-from shardforge.sql.bind.tree import Collated, CollationKey, ColumnId, Const, Expression, Values
-from shardforge.sql.bind.walk import has, rewrite
+from shardforge.sql.bind.tree import (
+    Collated,
+    CollationKey,
+    ColumnId,
+    ColumnRef,
+    Const,
+    Expression,
+    Project,
+    Relation,
+    Values,
+)
+from shardforge.sql.bind.walk import has, references, rewrite
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import domain_default
@@ -31,6 +41,18 @@ from shardforge.sql.types import oids
 _NEXTVAL = 1574
 XMAX: Final = -4
 """The number of column `xmax`: of a row that ON CONFLICT has updated it is not 0, which tells it from a new one."""
+
+
+SYSTEM_COLUMNS: Final = {
+    "ctid": (-1, oids.TID),
+    "xmin": (-2, oids.XID),
+    "cmin": (-3, oids.CID),
+    "xmax": (XMAX, oids.XID),
+    "cmax": (-5, oids.CID),
+    "tableoid": (TABLE_OID, oids.OID),
+}
+"""Name -> (attnum, type)."""
+_SYSTEM_TYPES: Final = dict(SYSTEM_COLUMNS.values()) | {ROW_KEY: oids.BYTEA}
 
 
 class RowItem(RelationItem):
@@ -74,7 +96,17 @@ def new_row(shared: Shared, table: Table) -> dict[int, ColumnId]:
 
 
 def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> Visible:
-    """A namespace entry for a row at hand."""
+    """A namespace entry for a row at hand. A virtual column means its expression, unless that is to be printed."""
+    row = open_stored(scope, table, alias, ids)
+    if not scope.shared.env.keep_conversions:
+        for column, own in zip(stored_columns(table), row.columns, strict=True):
+            if column.virtual:
+                own.expression = _generated(scope.shared, table, column, ids)
+    return row
+
+
+def open_stored(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> Visible:
+    """A namespace entry for a row at hand, in which virtual columns are not computed."""
     item = RowItem(table, alias, ids)
     for column in item.columns:
         assert column.id is not None
@@ -92,7 +124,7 @@ def open_returned(scope: Scope, table: Table, alias: str, ids: dict[int, ColumnI
 def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, ColumnId], clause: str) -> Expression:
     """Stored text over the columns of a row."""
     scope = Scope(shared)
-    scope.namespace.append(open_row(scope, table, table.name, ids))
+    scope.namespace.append((open_row if clause == "check" else open_stored)(scope, table, table.name, ids))
     shared.silent += 1
     try:
         with shared.env.needs.none():
@@ -125,6 +157,51 @@ def assign(scope: Scope, column: Column, expression: Expression, location: int |
     return made
 
 
+def _generated(shared: Shared, table: Table, column: Column, ids: Mapping[int, ColumnId]) -> Expression:
+    """The value of a generated column, over the other columns of its row."""
+    assert column.generated is not None, "asked of generated columns"
+    value = assign(Scope(shared), column, bind_stored(shared, column.generated, table, ids, "generated"), None)
+    if not (column.virtual and column.collation):
+        return value
+    shared.collate(ids[column.id], column.collation)
+    return Collated(value, column.collation, value.type, value.typmod)
+
+
+def with_virtual_columns(
+    shared: Shared, table: Table, rows: Callable[[Pairs], Relation], used: Pairs, computed: set[ColumnId]
+) -> Relation:
+    """The `used` columns of a table, some of which are `computed`. `rows` makes the relation of stored columns."""
+    ids = new_row(shared, table)
+    ids |= {attnum: shared.new_column() for attnum in (TABLE_OID, *dict(used).values()) if attnum not in ids}
+    columns = {column.id: column for column in table.columns}
+    outputs: list[tuple[ColumnId, Expression]] = []
+    for own, attnum in used:
+        column = columns.get(attnum)
+        if column is None:
+            outputs.append((own, ColumnRef(ids[attnum], _SYSTEM_TYPES[attnum])))
+        elif own in computed:
+            outputs.append((own, _generated(shared, table, column, ids)))
+        else:
+            if own in shared.collations:
+                shared.collate(ids[attnum], shared.collations[own])
+            outputs.append((own, ColumnRef(ids[attnum], column.type_oid, column.typmod)))
+    # The scan names the virtual columns too, because views find there what they depend on.
+    read = references(tuple(value for _, value in outputs)) | {ids[attnum] for _, attnum in used}
+    return Project(rows(tuple((own, attnum) for attnum, own in ids.items() if own in read)), tuple(outputs))
+
+
+def identity_of(catalog: CatalogSnapshot, table: Table, column: Column) -> tuple[Table, Column] | None:
+    """The identity column whose sequence fills a column: itself, or that of a table above a partition."""
+    while not column.identity:
+        above = None if table.bound is None else catalog.table_by_id(table.bound.parent)
+        name = next((own.name for own in table.columns if own.id == column.id), None) if above else None
+        found = next((own for own in above.columns if own.name == name), None) if above else None
+        if above is None or found is None:
+            return None
+        table, column = above, found
+    return table, column
+
+
 def column_default(column: Column, catalog: CatalogSnapshot) -> str | None:
     """The column's default, or that of its domain."""
     return domain_default(column.domain, catalog) if column.default is None else column.default
@@ -132,8 +209,9 @@ def column_default(column: Column, catalog: CatalogSnapshot) -> str | None:
 
 def bind_column_default(shared: Shared, table: Table, column: Column) -> Expression | None:
     """The value of an omitted column: its default, its identity's next value, or None for NULL."""
-    if column.identity and column.default is None:  # a view may have another default for it
-        return _next_identity(shared, table, column)
+    identity = identity_of(shared.catalog, table, column)
+    if identity is not None and column.default is None:  # a view or a partition may have another default for it
+        return _next_identity(shared, *identity)
     default = column_default(column, shared.catalog)
     return None if default is None else _bind_default(shared, default, column)
 
@@ -177,13 +255,11 @@ class TableParts:
 
 def bind_parts(shared: Shared, table: Table, ids: Mapping[int, ColumnId]) -> TableParts:
     """Generated columns, checks, and index expressions and predicates, over `ids`."""
-    generated = []
-    for column in stored_columns(table):
-        if column.generated is not None:
-            bound = bind_stored(shared, column.generated, table, ids, "generated")
-            generated.append((column.id, assign(Scope(shared), column, bound, None)))
+    generated = [(c.id, _generated(shared, table, c, ids)) for c in table.columns if c.generated is not None]
     checks = tuple(
-        (check.name, bind_stored_condition(shared, check.expression, table, ids, "check")) for check in table.checks
+        (check.name, bind_stored_condition(shared, check.expression, table, ids, "check"))
+        for check in table.checks
+        if check.enforced
     )
     expressions, predicates = bind_index_parts(shared, table, ids)
     return TableParts(tuple(generated), checks, expressions, predicates)
@@ -245,3 +321,11 @@ def bind_default(expression: str | Node, column: Column, env: BindEnvironment) -
     """Stored text, or a node of the statement, as a column's default, cast as an assignment."""
     shared = Shared(env)
     return ordered(_bind_default(shared, expression, column), shared)  # type: ignore[no-any-return]
+
+
+def bind_generated(column: Column, table: Table, env: BindEnvironment) -> Expression:
+    """The value of a generated column, cast as an assignment; the ids of its ColumnRefs are attnums."""
+    shared = Shared(env)
+    ids = {own.id: ColumnId(own.id) for own in (*table.columns, column)}
+    bound: Expression = ordered(_generated(shared, table, column, ids), shared)
+    return bound

@@ -169,7 +169,7 @@ class Copying(_Job):
         )
         self._reader = BlockReader(old.layouts, missing_values(old), used)
         self._new, self._old = new.layouts[-1], dict(old.layouts[-1])
-        self._not_null = [column.id for column in new.columns if column.not_null and not column.dropped]
+        self._not_null = [column.id for column in new.columns if column.never_stores_null]
         self._stored = stored_rows(request.copies, old, request.timestamp, request.spans)
 
     def gather(self) -> Progress:

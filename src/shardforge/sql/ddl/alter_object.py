@@ -43,6 +43,7 @@ from shardforge.sql.ddl.routines.functions import move_routine, own_routine, ren
 from shardforge.sql.ddl.routines.operators import own_operator
 from shardforge.sql.ddl.routines.triggers import rename_trigger
 from shardforge.sql.ddl.schema_ddl import rename_schema
+from shardforge.sql.ddl.tables import not_null
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.inherited_changes import renamed_along
 from shardforge.sql.ddl.tables.table_texts import retexted
@@ -53,6 +54,7 @@ from shardforge.sql.ddl.usertypes.domains import rename_domain_constraint
 from shardforge.sql.ddl.views.query import DependentViews, stored_text
 from shardforge.sql.ddl.views.rules import rename_rule
 from shardforge.sql.parse.statements import parse_query
+from shardforge.sql.stored.not_nulls import not_null_named
 
 Stored = Table | View | Sequence
 _KIND: Final[dict[str, tuple[type, ...]]] = {
@@ -234,8 +236,8 @@ async def _rename_constraint(ddl: Ddl, node: Node, name: str) -> None:
 
 async def _rename_constraint_of(ddl: Ddl, found: Table, old: str, name: str) -> None:
     """Rename a constraint of a table, and a check of its partitions too."""
-    table = await ddl.lock_exclusively(found)
-    names = build.constraint_names(table)
+    table = not_null.with_names(ddl, await ddl.lock_exclusively(found))
+    names = table.constraint_names()
     if old not in names:
         raise QueryError(f'constraint "{old}" for table "{table.name}" does not exist', "42704")
     if name in names:
@@ -245,7 +247,7 @@ async def _rename_constraint_of(ddl: Ddl, found: Table, old: str, name: str) -> 
             ddl.ensure_free(schema_of(ddl, table), name)
     await ddl.put(
         replace(
-            table,
+            not_null.renamed(table, old, name),
             version=table.version + 1,
             indexes=tuple(replace(i, name=name) if i.constraint and i.name == old else i for i in table.indexes),
             checks=tuple(replace(c, name=name) if c.name == old else c for c in table.checks),
@@ -255,9 +257,10 @@ async def _rename_constraint_of(ddl: Ddl, found: Table, old: str, name: str) -> 
             },
         )
     )
-    if any(check.name == old for check in table.checks):
+    if any(check.name == old for check in table.checks) or not_null_named(ddl.catalog, table, old):
         for partition in partitions_of(ddl.catalog, table):
-            await _rename_constraint_of(ddl, partition, old, name)
+            if old in partition.constraint_names():
+                await _rename_constraint_of(ddl, partition, old, name)
 
 
 async def alter_schema(ddl: Ddl, node: Node) -> str:

@@ -32,6 +32,7 @@ from shardforge.sql.ddl.privileges.large_objects import comment_on_large_object
 from shardforge.sql.ddl.privileges.policies import comment_on_policy
 from shardforge.sql.ddl.routines.functions import comment_on_routine
 from shardforge.sql.ddl.routines.triggers import comment_on_trigger
+from shardforge.sql.ddl.tables.not_null import with_names
 from shardforge.sql.ddl.usertypes.common import comment_on_type
 from shardforge.sql.ddl.usertypes.domains import comment_on_domain_constraint
 from shardforge.sql.ddl.views.rules import comment_on_rule
@@ -128,9 +129,7 @@ async def _on_column(ddl: Ddl, names: list[str], text: str | None) -> None:
 async def _on_constraint(ddl: Ddl, names: list[str], text: str | None) -> None:
     schema, name = split_name(ddl, names[:-1])
     table = ddl.catalog.table(schema, name, ddl.search_path)
-    known = {index.name for index in table.indexes if index.constraint}
-    known |= {check.name for check in table.checks} | {key.name for key in table.foreign_keys}
-    if names[-1] not in known:
+    if names[-1] not in with_names(ddl, table).constraint_names():
         raise QueryError(f'constraint "{names[-1]}" for table "{table.name}" does not exist', "42704")
-    table = await ddl.lock(table, _LOCK)
+    table = with_names(ddl, await ddl.lock(table, _LOCK))
     await ddl.put(replace(table, constraint_comments=_put(table.constraint_comments, names[-1], text)))

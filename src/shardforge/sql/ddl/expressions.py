@@ -23,7 +23,8 @@ from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
 from shardforge.sql.bind.tables import open_row
-from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
+from shardforge.sql.catalog.typenames import routines_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.routines.validation import inlined
 from shardforge.sql.stored.expressions import columns_of
@@ -83,6 +84,7 @@ def rule(ddl: Ddl, table: Table, node: Node) -> tree.Expression:
 def predicate(ddl: Ddl, table: Table, node: Node) -> str:
     """The text of a partial index's WHERE."""
     expression = _bind_node(ddl, table, node, "index_predicate")
+    refuse_virtual(table, columns_of(expression), "indexes")
     _require_boolean(ddl, expression, node, "WHERE")
     _require_immutable(_planned(ddl, expression), "functions in index predicate must be marked IMMUTABLE")
     check_indexable(expression)
@@ -99,6 +101,7 @@ def publication_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Ex
 def index_key(ddl: Ddl, table: Table, node: Node) -> tuple[int, str | None, int]:
     """(column, text, type) of an index expression: one that is just a column counts as that, and has no text."""
     expression = _bind_node(ddl, table, node, "index")
+    refuse_virtual(table, columns_of(expression), "indexes")
     if isinstance(expression, tree.ColumnRef):
         return expression.column, None, expression.type
     _require_immutable(_planned(ddl, expression), "functions in index expression must be marked IMMUTABLE")
@@ -112,8 +115,45 @@ def counted(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Expression]:
     return expression_text(expression, column_names(table)), expression
 
 
+def refuse_virtual(table: Table, used: set[int], what: str) -> None:
+    """Raises: 0A000 if one of these columns is virtual. `what` names the things that need stored values."""
+    if any(column.virtual and column.id in used for column in table.columns):
+        raise QueryError(f"{what} on virtual generated columns are not supported", "0A000")
+
+
+def check_virtual_type(column: Column) -> None:
+    """Raises: 0A000 for a type that a virtual column cannot have."""
+    if column.domain or column.type_oid >= FIRST_USER_OID:
+        kind = "domain" if column.domain else "user-defined"
+        raise QueryError(f'virtual generated column "{column.name}" cannot have a {kind} type', "0A000")
+
+
+def _check_built_in(table: Table, expression: tree.Expression) -> None:
+    """Whoever reads a virtual column computes it, and must not run the code of the table's owner by that."""
+    if routines_named(expression_text(expression, column_names(table))):
+        raise QueryError("generation expression uses user-defined function", "0A000")
+    used = columns_of(expression)
+    if any(column.domain for column in table.columns if column.id in used) or any(
+        isinstance(part, tree.DomainCast) or getattr(part, "type", 0) >= FIRST_USER_OID
+        for part in walk.nodes(expression)
+    ):
+        raise QueryError("generation expression uses user-defined type", "0A000")
+
+
+def _nested_generation(column: Column) -> QueryError:
+    return QueryError(
+        f'cannot use generated column "{column.name}" in column generation expression',
+        "42P17",
+        detail="A generated column cannot reference another generated column.",
+    )
+
+
 def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
     """The text of a generation expression, assignable to its column."""
+    if column.virtual:
+        check_virtual_type(column)
+    if generated_from(ddl, table, column):
+        raise _nested_generation(column)
     constant = node.get("A_Const", {})
     if "sval" in constant or constant.get("isnull"):  # it has no type of its own, and takes the column's
         return expression_text(
@@ -123,12 +163,10 @@ def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
     for used in columns_of(expression):
         other = next(c for c in table.columns if c.id == used)
         if other.id == column.id or other.generated is not None:
-            raise QueryError(
-                f'cannot use generated column "{other.name}" in column generation expression',
-                "42P17",
-                detail="A generated column cannot reference another generated column.",
-            )
+            raise _nested_generation(other)
     _require_immutable(expression, "generation expression is not immutable")
+    if column.virtual:
+        _check_built_in(table, expression)
     if assigned(ddl, table, column, node) is None:
         wanted, given = type_by_oid(column.type_oid).display, type_by_oid(expression.type).display
         raise QueryError(

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.parse.fields import IMPLIED, READ, REQUIRED
+from shardforge.sql.parse.fields import IMPLIED, READ
 from shardforge.sql.parse.statements import Node, Statement, char_position
 from shardforge.sql.parse.without_effect import WITHOUT_EFFECT
 
@@ -25,19 +25,8 @@ _UNSEEN: Final = "?"
 """It does not matter what is in the field."""
 
 _WORDS: Final = {
-    "ATAlterConstraint.alterDeferrability": "this form of ALTER CONSTRAINT",
-    "ATAlterConstraint.alterEnforceability": "ALTER CONSTRAINT ... [NOT] ENFORCED",
-    "ATAlterConstraint.alterInheritability": "ALTER CONSTRAINT ... [NO] INHERIT",
-    "CONSTR_ATTR_ENFORCED": "ENFORCED",
-    "CONSTR_ATTR_NOT_ENFORCED": "NOT ENFORCED",
-    "CONSTR_CHECK.is_enforced": "NOT ENFORCED",
     "CONSTR_FOREIGN.fk_with_period": "PERIOD in a foreign key",
-    "CONSTR_FOREIGN.is_enforced": "NOT ENFORCED",
     "CONSTR_FOREIGN.pk_with_period": "PERIOD in a foreign key",
-    "CONSTR_GENERATED.generated_kind": "a VIRTUAL generated column",
-    "CONSTR_NOTNULL.is_no_inherit": "NOT NULL NO INHERIT",
-    "CONSTR_NOTNULL.keys": "NOT NULL as a constraint of its own",
-    "CONSTR_NOTNULL.skip_validation": "NOT NULL as a constraint of its own",
     "CONSTR_PRIMARY.without_overlaps": "WITHOUT OVERLAPS",
     "CONSTR_UNIQUE.without_overlaps": "WITHOUT OVERLAPS",
     "ColumnDef.compression": "COMPRESSION of a column",
@@ -107,8 +96,6 @@ def checked(statement: Statement) -> Statement:
                     waiting.append((rule, value))
             elif rule is None or value not in rule:
                 raise _refusal(f"{name}.{field}", node, statement)
-        if name in REQUIRED and REQUIRED[name] not in node:
-            raise _refusal(f"{name}.{REQUIRED[name]}", node, statement)
     return statement
 
 

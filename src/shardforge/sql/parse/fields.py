@@ -132,23 +132,26 @@ _QUERIES: Final = {
 _CONSTRAINTS: Final = {
     "CONSTR_ATTR_DEFERRABLE": "",
     "CONSTR_ATTR_DEFERRED": "",
+    "CONSTR_ATTR_ENFORCED": "",
     "CONSTR_ATTR_IMMEDIATE": "",
     "CONSTR_ATTR_NOT_DEFERRABLE": "",
-    "CONSTR_CHECK": "conname raw_expr skip_validation is_no_inherit",
+    "CONSTR_ATTR_NOT_ENFORCED": "",
+    "CONSTR_CHECK": "conname raw_expr skip_validation is_no_inherit is_enforced",
     "CONSTR_DEFAULT": "raw_expr",
     "CONSTR_EXCLUSION": "conname access_method exclusions including options where_clause deferrable initdeferred",
     "CONSTR_FOREIGN": "conname pktable:RangeVar fk_attrs pk_attrs fk_del_set_cols skip_validation deferrable"
-    " initdeferred fk_matchtype=(s|f) fk_upd_action=(a|r|c|n|d) fk_del_action=(a|r|c|n|d)",
-    "CONSTR_GENERATED": "raw_expr",
+    " initdeferred is_enforced fk_matchtype=(s|f) fk_upd_action=(a|r|c|n|d) fk_del_action=(a|r|c|n|d)",
+    "CONSTR_GENERATED": "raw_expr generated_kind=(s|v)",
     "CONSTR_IDENTITY": "options generated_when=(a|d)",
-    "CONSTR_NOTNULL": "",
+    "CONSTR_NOTNULL": "conname keys skip_validation is_no_inherit",
     "CONSTR_NULL": "",
     "CONSTR_PRIMARY": _KEY,
     "CONSTR_UNIQUE": f"{_KEY} nulls_not_distinct",
 }
 
 _RELATIONS: Final = {
-    "ATAlterConstraint": "conname deferrable initdeferred",
+    "ATAlterConstraint": "conname alterDeferrability deferrable initdeferred alterEnforceability is_enforced"
+    " alterInheritability noinherit",
     "AlterSeqStmt": "sequence:RangeVar options missing_ok",
     "AlterStatsStmt": "defnames stxstattarget missing_ok",
     "AlterTableCmd": f"subtype name num newowner:RoleSpec def missing_ok {_BEHAVIOR}",
@@ -271,13 +274,12 @@ _COMMANDS: Final = {
 READ: Final = _EXPRESSIONS | _JSON | _QUERIES | _CONSTRAINTS | _RELATIONS | _OTHER_OBJECTS | _PRIVILEGES | _COMMANDS
 
 IMPLIED: Final = {
-    "ATAlterConstraint": "alterDeferrability is_enforced",
     "A_ArrayExpr": "list_start list_end",
     "A_Expr": "rexpr_list_start rexpr_list_end",
     "AlterTSConfigurationStmt": "override replace",
-    "CONSTR_CHECK": "initially_valid is_enforced",
-    "CONSTR_FOREIGN": "initially_valid is_enforced",
-    "CONSTR_GENERATED": "generated_when=(a) generated_kind=(s)",
+    "CONSTR_CHECK": "initially_valid",
+    "CONSTR_FOREIGN": "initially_valid",
+    "CONSTR_GENERATED": "generated_when=(a)",
     "CONSTR_NOTNULL": "initially_valid is_enforced",
     "ColumnDef": "is_local",
     "DeallocateStmt": "isall",
@@ -295,10 +297,3 @@ IMPLIED: Final = {
     "VariableSetStmt": "jumble_args",
 }
 """Fields that need no reader: they follow from the others, say what is so anyway, or tell only how it was written."""
-
-REQUIRED: Final = {
-    "ATAlterConstraint": "alterDeferrability",
-    "CONSTR_CHECK": "is_enforced",
-    "CONSTR_FOREIGN": "is_enforced",
-}
-"""Flags that must be set. The tree leaves out a flag that is false, so here it is the absence that says something."""

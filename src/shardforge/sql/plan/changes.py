@@ -19,6 +19,7 @@ from shardforge.sql.bind.partitions import (
     with_partitions,
 )
 from shardforge.sql.bind.scope import Shared
+from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN, InheritanceMap
@@ -116,8 +117,8 @@ class ChangePlanner:
             table=table,
             schema=self._schema(table),
             row={attnum: ColumnId(attnum) for attnum, _ in table.layouts[-1]},
-            generated=tuple((c.id, bound(c.generated)) for c in table.columns if c.generated and not c.dropped),
-            checks=tuple((check.name, bound(check.expression)) for check in table.checks),
+            generated=tuple((c.id, bind_generated(c, table, environment)) for c in table.columns if c.generated),
+            checks=tuple((check.name, bound(check.expression)) for check in table.checks if check.enforced),
             index_expressions={
                 index.id: tuple(None if part.expression is None else bound(part.expression) for part in index.columns)
                 for index in table.indexes
@@ -229,7 +230,8 @@ class ChangePlanner:
         for key in () if table.foreign_keys_off else table.foreign_keys:
             target = self._catalog.table_by_id(key.target)
             assert target is not None, "a table that is referred to cannot be dropped alone"
-            found.append(self._referenced(key, target))
+            if key.enforced:
+                found.append(self._referenced(key, target))
         return tuple(found)
 
     def _referencing(self, table: Table) -> list[Referencing]:
@@ -255,7 +257,7 @@ class ChangePlanner:
                 above = None if source.bound is None else self._catalog.table_by_id(source.bound.parent)
                 inherited = () if above is None else [key.oid for key in above.foreign_keys]
                 keys = (key for key in source.foreign_keys if key.target == table.id and key.parent not in inherited)
-                yield from ((source, key) for key in keys)
+                yield from ((source, key) for key in keys if key.enforced)
 
 
 def referenced(catalog: CatalogSnapshot, key: ForeignKey, target: Table) -> Referenced:

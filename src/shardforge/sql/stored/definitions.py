@@ -82,6 +82,10 @@ def _option(name: str, value: str) -> str:
     return f"{name}={value if quote_identifier(value) == value else quote_literal(value)}"
 
 
+def _validity(constraint: Check | ForeignKey) -> str:
+    return "" if constraint.validated else " NOT VALID" if constraint.enforced else " NOT ENFORCED"
+
+
 def _timing(constraint: Index | ForeignKey | Trigger) -> str:
     if not constraint.deferrable:
         return ""
@@ -215,7 +219,7 @@ class Definitions:
         """CHECK as a clause."""
         text = f"CHECK ({self.expression(table, check.expression, pretty=pretty)})"
         text += " NO INHERIT" if check.no_inherit else ""
-        return text if check.validated else text + " NOT VALID"
+        return text + _validity(check)
 
     def foreign_key(self, table: Table, key: ForeignKey) -> str:
         """FOREIGN KEY as a clause."""
@@ -234,7 +238,7 @@ class Definitions:
         if key.delete_columns:
             text += f" ({_column_list(table, key.delete_columns)})"
         text += _timing(key)
-        return text if key.validated else text + " NOT VALID"
+        return text + _validity(key)
 
     def domain_check(self, domain: Domain, check: Check, *, pretty: bool = False) -> str:
         """A domain's CHECK as a clause."""

@@ -11,7 +11,7 @@ from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import Scope, Shared
-from shardforge.sql.bind.tables import new_row, open_row
+from shardforge.sql.bind.tables import new_row, open_stored
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
@@ -31,7 +31,7 @@ def bind_condition(
     names = {column.id: column.name for column in named.columns}
     for alias in ("old", "new"):
         ids = new_row(shared, table)
-        scope.namespace.append(open_row(scope, table, alias, ids))
+        scope.namespace.append(open_stored(scope, table, alias, ids))
         shown |= {column: (alias, names[attnum]) for attnum, column in ids.items()}
     return coerce_boolean(scope, bind_in(scope, node, "trigger"), "WHEN", None), shown
 

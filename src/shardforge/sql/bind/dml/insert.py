@@ -41,6 +41,7 @@ from shardforge.sql.bind.tables import (
     new_row,
     open_returned,
     open_row,
+    open_stored,
 )
 from shardforge.sql.bind.tree import (
     ColumnId,
@@ -136,7 +137,7 @@ def bind_insert(scope: Scope, node: Node) -> Insert:
 
 def _bind_copy_condition(scope: Scope, table: Table, alias: str, row: dict[int, ColumnId], node: Node) -> Expression:
     """The WHERE of a COPY FROM, over a row without its generated columns."""
-    scope.namespace = [open_row(scope, table, alias, row)]
+    scope.namespace = [open_stored(scope, table, alias, row)]
     bound = coerce_boolean(scope, bind_in(scope, node, "copy_where"), "WHERE", location_of(node))
     used = references(bound)
     for column in table.columns:

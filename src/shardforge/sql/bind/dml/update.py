@@ -86,7 +86,7 @@ def _all_columns(scope: Scope, item: RangeItem) -> dict[int, ColumnId]:
     """Every stored column asked for: attnum -> id."""
     found = {}
     with scope.shared.env.needs.none():
-        for column in item.columns:
+        for column in item.as_stored():
             scope.use(column, scope, None)
             assert column.id is not None, "just used"
             found[column.attnum] = column.id

@@ -19,7 +19,8 @@ from shardforge.sql.bind.meanings import Referent
 from shardforge.sql.bind.missing import missing_column, missing_relation
 from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, SubqueryItem, VirtualItem
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
-from shardforge.sql.bind.tables import XMAX, RowItem
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS as SYSTEM_COLUMNS
+from shardforge.sql.bind.tables import RowItem
 from shardforge.sql.bind.tree import Case, ColumnRef, Const, Expression, FieldSelect, NullTest, RowExpr, RowFact
 from shardforge.sql.catalog.collations import locale_of
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
@@ -27,16 +28,6 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import STORED_FIELD, stored_field
 from shardforge.sql.types import oids
 from shardforge.sql.types.tid import Tid
-
-SYSTEM_COLUMNS = {
-    "ctid": (-1, oids.TID),
-    "xmin": (-2, oids.XID),
-    "cmin": (-3, oids.CID),
-    "xmax": (XMAX, oids.XID),
-    "cmax": (-5, oids.CID),
-    "tableoid": (-6, oids.OID),
-}
-"""Name -> (attnum, type)."""
 
 
 def names_of(fields: list[Node]) -> list[str]:
@@ -227,7 +218,11 @@ def _of_row(scope: Scope, home: Scope, item: RowItem, name: str, location: int |
     if not item.table.layouts:  # the table is being made
         raise scope.shared.error(f'system column "{name}" reference in check constraint is invalid', "42P10", location)
     by_number = {column.attnum: column for column in item.columns}
-    args = tuple(scope.use(by_number[attnum], home, location) for attnum, _ in item.table.layouts[-1])
+    virtual = {column.id for column in item.table.columns if column.virtual}
+    args = tuple(
+        Const(None, oid) if attnum in virtual else scope.use(by_number[attnum], home, location)
+        for attnum, oid in item.table.layouts[-1]
+    )
     return RowFact(name, item.table, args, type_oid)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from typing import TypeAlias
 
 from shardforge.sql.bind.scope import Fields, RangeColumn, Shared
 from shardforge.sql.bind.tree import (
@@ -31,6 +32,10 @@ TABLE_OID = -6
 """The attnum of `tableoid`."""
 PRESENT = -100
 """The attnum of a column that is true in every row, and so NULL where an outer join has found none."""
+
+
+Pairs: TypeAlias = tuple[tuple[ColumnId, int], ...]
+"""(column id, attnum) of some columns."""
 
 
 class RangeItem(ABC):
@@ -92,7 +97,11 @@ class RangeItem(ABC):
             return relation
         return Join("cross", relation, Values((marker.id,), ((Const(True, oids.BOOL),),)), None)
 
-    def used(self) -> tuple[tuple[ColumnId, int], ...]:
+    def as_stored(self) -> Sequence[RangeColumn]:
+        """The columns as a change reads them, to write the row again."""
+        return self.columns
+
+    def used(self) -> Pairs:
         """(column id, attnum) of every column that has been asked for."""
         found = [(c.id, c.attnum) for c in self.columns if c.id is not None and c.source is None]
         if self.system:
@@ -107,7 +116,7 @@ class RangeItem(ABC):
 class TableItem(RangeItem):
     """A stored table."""
 
-    __slots__ = ("policies", "sample")
+    __slots__ = ("_virtual", "compute", "policies", "sample")
 
     def __init__(self, table: Table, alias: str) -> None:
         super().__init__(alias)
@@ -115,6 +124,9 @@ class TableItem(RangeItem):
         """The row security conditions on each row that is read."""
         self.sample: Callable[[Relation], Relation] | None = None
         """Applies TABLESAMPLE to the item's relation."""
+        self.compute: Callable[[Callable[[Pairs], Relation], Pairs, set[ColumnId]], Relation] | None = None
+        """Adds virtual columns to the stored ones: `tables.with_virtual_columns`."""
+        self._virtual = {column.id for column in table.columns if column.virtual}
         self.table = table
         self.relation_id = table.id
         self.relation_name = table.name
@@ -129,8 +141,14 @@ class TableItem(RangeItem):
         """See `RangeItem`."""
         return self.key_column()
 
+    def as_stored(self) -> Sequence[RangeColumn]:
+        """See `RangeItem`. A virtual column is not computed for this."""
+        return [self.system_column(c.name, c.attnum, c.type) if c.attnum in self._virtual else c for c in self.columns]
+
     def build(self) -> Relation:
-        relation = self._rows()
+        used = self.used()
+        computed = {c.id for c in self.columns if c.attnum in self._virtual and c.id is not None}
+        relation = self.compute(self._rows, used, computed) if computed and self.compute else self._rows(used)
         if self.sample is not None:
             relation = self.sample(relation)
         if not self.policies:
@@ -139,9 +157,9 @@ class TableItem(RangeItem):
             relation = Filter(relation, condition)
         return AllowedRows(relation)
 
-    def _rows(self) -> Relation:
+    def _rows(self, used: Pairs) -> Relation:
         assert self.table is not None
-        return Scan(self.table, self.alias or "", self.used())
+        return Scan(self.table, self.alias or "", used)
 
 
 class VirtualItem(RangeItem):

@@ -18,9 +18,10 @@ from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table
+from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
 from shardforge.sql.catalog.progress import IndexProgress
+from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_workers import copy_by_files
@@ -32,6 +33,7 @@ from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter, picker, row_codec, stored_positions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import referenced
+from shardforge.sql.stored.expressions import bind_stored, columns_of
 from shardforge.sql.types.registry import output_function
 from shardforge.txn.coordinator import Transaction
 
@@ -270,12 +272,21 @@ async def verify_check(ddl: Ddl, table: Table, check: Check) -> None:
                 )
 
 
-async def verify_not_null(ddl: Ddl, table: Table, column_id: int, name: str) -> None:
+async def verify_not_null(ddl: Ddl, table: Table, column: Column) -> None:
     """23502 when a row has NULL in the column."""
-    position = stored_positions(table)[column_id]
+    value = evaluator(ddl, table, expressions.bind(ddl, table, quote_identifier(column.name)))
     async for chunk in scan_rows(ddl, table):
-        if any(row[position] is None for _, row in chunk):
-            raise contains_nulls(ddl, table, name)
+        if any(value(row) is None for _, row in chunk):
+            raise contains_nulls(ddl, table, column.name)
+
+
+async def verify_rules_of(ddl: Ddl, table: Table, column: Column) -> None:
+    """Verify the valid CHECKs over a column that has other values now, and the NOT NULL of a virtual one."""
+    if column.virtual and column.not_null and (not column.not_null_constraint or column.not_null_constraint.validated):
+        await verify_not_null(ddl, table, column)
+    for check in table.checks:
+        if check.validated and column.id in columns_of(bind_stored(table, check.expression)):
+            await verify_check(ddl, table, check)
 
 
 async def keep_referenced(ddl: Ddl, target: Table) -> None:

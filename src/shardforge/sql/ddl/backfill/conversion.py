@@ -64,7 +64,7 @@ class Conversion:
         self._key_functions = [
             function if place in used else _no_value for place, function in enumerate(self._functions)
         ]
-        self._required = [(rows.position[c.id], c.name) for c in new.columns if c.not_null and not c.dropped]
+        self._required = [(rows.position[c.id], c.name) for c in new.columns if c.never_stores_null]
 
     async def row(self, source: Row) -> Row:
         """The new row. Raises: 23502, and what its expressions raise."""

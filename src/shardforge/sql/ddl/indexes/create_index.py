@@ -152,6 +152,7 @@ def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
             if node["name"] in build.SYSTEM_COLUMNS:
                 raise QueryError("index creation on system columns is not supported", "0A000")
             raise QueryError(f'column "{node["name"]}" does not exist', "42703")
+        expressions.refuse_virtual(table, {column.id}, "indexes")
         column_id, type_oid = column.id, column.type_oid
     else:
         column_id, expression, type_oid = expressions.index_key(ddl, table, node["expr"])
@@ -209,6 +210,7 @@ def included(table: Table, node: Node) -> int:
     column = build.column_named(table, node["name"])
     if column is None:
         raise QueryError(f'column "{node["name"]}" does not exist', "42703")
+    expressions.refuse_virtual(table, {column.id}, "indexes")
     return column.id
 
 
@@ -216,7 +218,7 @@ async def rename_index(ddl: Ddl, found: IndexRelation, name: str) -> None:
     """ALTER INDEX RENAME: a constraint's index and the constraint are one object here."""
     table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     ddl.ensure_free(schema_of(ddl, table), name)
-    if found.index.constraint and name in build.constraint_names(table):
+    if found.index.constraint and name in table.constraint_names():
         raise build.duplicate_constraint(name, table.name)
     indexes = tuple(replace(index, name=name) if index.id == found.index.id else index for index in table.indexes)
     await ddl.put(replace(table, indexes=indexes, version=table.version + 1))

@@ -24,7 +24,7 @@ from shardforge.sql.ddl.indexes.create_index import check_kept, check_method, in
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import ExclusionDefinition
-from shardforge.sql.ddl.tables.partition_keys import no_exclusions
+from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
 from shardforge.sql.execute.constraints.exclusions import Comparison, conflict_detail
 from shardforge.sql.pgdata import OperatorRow
@@ -40,8 +40,6 @@ _OF_OTHERS: Final = ("=", "<>", "&&")
 
 async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
     """The table with the constraint's index. Raises: 42710, 42P07, 42809, and what CREATE INDEX raises."""
-    if table.partitioning is not None:
-        raise no_exclusions()
     method = wanted.method
     elements = [element for element, _ in wanted.elements]
     check_method(ddl, {"accessMethod": method, "indexParams": elements, "indexIncludingParams": wanted.include})
@@ -54,7 +52,7 @@ async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) ->
     schema = schema_of(ddl, table)
     taken = [index.name for index in table.indexes] + [table.name]
     if wanted.name is not None:
-        if wanted.name in build.constraint_names(table):
+        if wanted.name in table.constraint_names():
             raise build.duplicate_constraint(wanted.name, table.name)
         if wanted.name in taken or ddl.catalog.relation_in(schema, wanted.name) is not None:
             raise QueryError(f'relation "{wanted.name}" already exists', "42P07")
@@ -77,6 +75,7 @@ async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) ->
     )
     if method in ("gist", "spgist"):
         check_kept(index)
+    check_unique(table, index)
     return build.with_index(table, index)
 
 
@@ -112,7 +111,11 @@ def _members(type_oid: int) -> tuple[str, ...]:
 async def add_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
     """ADD EXCLUDE, verified over the rows."""
     table = await with_exclusion(ddl, table, wanted)
-    index = table.indexes[-1]
+    return await build_exclusion(ddl, table, table.indexes[-1])
+
+
+async def build_exclusion(ddl: Ddl, table: Table, index: Index) -> Table:
+    """Fill the index of a new exclusion constraint. Raises: 23P01."""
     table = await build_index(ddl, table, index)
     with ddl.ctx.as_owner(table):
         await _verify(ddl, table, index)

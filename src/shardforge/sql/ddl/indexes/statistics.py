@@ -103,6 +103,7 @@ def _parts(ddl: Ddl, table: Table, items: list[Node]) -> tuple[list[int], list[s
             (column,) = columns_of(found)
             columns.append(_column(table, next(c.name for c in table.columns if c.id == column)).id)
             continue
+        _check_stored(table, columns_of(found))
         if not can_be_key(found.type):
             shown = format_type(found.type)
             message = "expression cannot be used in multivariate statistics because its type"
@@ -114,12 +115,18 @@ def _parts(ddl: Ddl, table: Table, items: list[Node]) -> tuple[list[int], list[s
     return columns, texts
 
 
+def _check_stored(table: Table, used: set[int]) -> None:
+    if any(column.virtual and column.id in used for column in table.columns):
+        raise QueryError("statistics creation on virtual generated columns is not supported", "0A000")
+
+
 def _column(table: Table, name: str) -> Column:
     column = build.column_named(table, name)
     if column is None:
         if name in build.SYSTEM_COLUMNS:
             raise QueryError("statistics creation on system columns is not supported", "0A000")
         raise QueryError(f'column "{name}" does not exist', "42703")
+    _check_stored(table, {column.id})
     if not can_be_key(column.type_oid):
         why = f"its type {format_type(column.type_oid)} has no default btree operator class"
         raise QueryError(f'column "{name}" cannot be used in statistics because {why}', "0A000")

@@ -14,13 +14,14 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import bind_default, tree
+from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, ForeignKey, Index, IndexColumn, Table
 from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.backfill.by_rows import Evaluate, evaluator, verify_foreign_key
+from shardforge.sql.ddl.backfill.by_rows import Evaluate, evaluator, verify_foreign_key, verify_rules_of
 from shardforge.sql.ddl.backfill.by_workers import is_convertible
 from shardforge.sql.ddl.backfill.conversion import Taken
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
@@ -41,6 +42,7 @@ from shardforge.sql.parse import parse_expression
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.stored.expressions import columns_of, is_volatile
+from shardforge.sql.stored.not_nulls import parents_of
 from shardforge.sql.types.registry import format_type
 
 
@@ -75,7 +77,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     check_not_member(ddl, table, new.columns)
     new = _rebound(ddl, table, new)
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
-    keys = _foreign_keys(ddl, new, columns)
+    keys = _foreign_keys(ddl, new, {i: column.kept for i, column in columns.items()})
     written = {i: column for i, column in columns.items() if not column.kept}
     if not written:
         await ddl.lock_exclusively(table)
@@ -90,6 +92,8 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     await retext_statistics(ddl, new, new)
     for column in columns.values():
         _check_no_views(ddl, table, column.old)  # none was made before the table was locked exclusively
+        if column.new.virtual:
+            await verify_rules_of(ddl, new, column.new)
         if column.new.identity and column.new.type_oid != column.old.type_oid:
             await _retype_sequence(ddl, new, column.new)
     await _verify(ddl, new, keys)
@@ -137,6 +141,10 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
     changed = replace(column, type_oid=type_oid, typmod=typmod, domain=domain, collation=collation)
     if column.identity and type_oid not in (20, 21, 23):
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
+    if column.virtual:
+        expressions.check_virtual_type(changed)
+        bind_generated(changed, table, expressions.environment(ddl))
+        return Retyped(column, changed, tree.Const(None, type_oid), type_oid == column.type_oid, assigned=False)
     value = _conversion(ddl, table, changed, node)
     return Retyped(
         column, changed, value, "raw_default" not in node and _same_values(column, changed), "raw_default" not in node
@@ -270,8 +278,18 @@ def _rebound(ddl: Ddl, old: Table, new: Table) -> Table:
 # ---- foreign keys --------------------------------------------------------------------------------
 
 
-def _foreign_keys(ddl: Ddl, new: Table, columns: dict[int, Retyped]) -> list[tuple[int, ForeignKey]]:
-    """(table, foreign key) of those to verify again. Raises: 42804 when a key compares its columns no longer."""
+async def verify_keys_over(ddl: Ddl, table: Table, column: Column) -> None:
+    """Verify the foreign keys from and to a column that has other values now. Raises: 23503."""
+    await _verify(ddl, table, _foreign_keys(ddl, table, {column.id: False}))
+    for whole in parents_of(ddl.catalog, table) if table.bound else ():
+        await verify_keys_over(ddl, whole, build.existing_column(whole, column.name))
+
+
+def _foreign_keys(ddl: Ddl, new: Table, kept: dict[int, bool]) -> list[tuple[int, ForeignKey]]:
+    """(table, foreign key) of those to verify again. Raises: 42804 when a key compares its columns no longer.
+
+    `kept` says of each changed column whether its values are the same.
+    """
     found: list[tuple[int, ForeignKey]] = []
     sources = {oid: ddl.catalog.table_by_id(oid) for oid in {new.id, *new.referenced_by}}
     sources[new.id] = new
@@ -279,13 +297,13 @@ def _foreign_keys(ddl: Ddl, new: Table, columns: dict[int, Retyped]) -> list[tup
         for key in source.foreign_keys:
             own = {*key.columns} if source.id == new.id else set()
             theirs = {*key.target_columns} if key.target == new.id else set()
-            changed = (own | theirs) & columns.keys()
+            changed = (own | theirs) & kept.keys()
             if not changed:
                 continue
             target = new if key.target == new.id else ddl.catalog.table_by_id(key.target)
             assert target is not None, "a referenced table cannot be dropped alone"
             check_comparable(source, key, target)
-            if key.validated and not all(columns[i].kept for i in changed):
+            if key.validated and not all(kept[i] for i in changed):
                 found.append((source.id, key))
     return found
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import bind_default
-from shardforge.sql.bind.tables import column_default
+from shardforge.sql.bind.tables import column_default, identity_of
 from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
@@ -22,7 +22,7 @@ from shardforge.sql.ddl.backfill.by_rows import (
     evaluator,
     has_rows,
     verify_check,
-    verify_not_null,
+    verify_rules_of,
 )
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
@@ -35,11 +35,13 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_foreign_key, add_key
 from shardforge.sql.ddl.tables.definition import ColumnDefinition, Definition, read_column
 from shardforge.sql.ddl.tables.drop_column import remove_column
+from shardforge.sql.ddl.tables.generated_columns import generator
+from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
 from shardforge.sql.ddl.views.query import DependentViews
-from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import is_volatile
+from shardforge.sql.stored.not_nulls import parents_of
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import is_row_type, output_function
 from shardforge.storedtypes import element_of
@@ -69,6 +71,8 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
     before = table
     table = await build.add_column(ddl, table, wanted, extras)
     table = build.add_generated(ddl, table, wanted)
+    if not node.get("inherited"):
+        table = with_not_nulls(ddl, table, definition.not_nulls, parents_of(ddl.catalog, table))
     check_not_member(ddl, before, table.columns)
     column = build.existing_column(table, wanted.name)
     if column.default is not None or column.generated is not None or column.identity:
@@ -80,7 +84,8 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
     await views.renew(ddl)
     for check in definition.checks:
         table = await build.add_check(ddl, table, check)
-        await verify_check(ddl, table, table.checks[-1])
+        if check.enforced:
+            await verify_check(ddl, table, table.checks[-1])
         table = await _put(ddl, table)
     for key in definition.keys:
         table = await add_key(ddl, table, key)
@@ -93,6 +98,10 @@ async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefiniti
     """Give existing rows their value of the new column, by its `missing` text or by writing them again."""
     column = build.existing_column(new, wanted.name)
     new = replace(new, layouts=(*new.layouts, build.row_layout(new)))
+    if column.virtual:
+        await ddl.lock_exclusively(old)
+        await verify_rules_of(ddl, new, column)
+        return await _put(ddl, new)
     value = _new_value(ddl, old, new, column)
     if value is not None and (not value.constant or is_row_type(element_of(column.type_oid) or column.type_oid)):
         return await rewrite_columns(ddl, old, new, {column.id: value.function})
@@ -118,12 +127,9 @@ class _NewValue(NamedTuple):
 def _new_value(ddl: Ddl, old: Table, new: Table, column: Column) -> _NewValue | None:
     """None: NULL."""
     if column.generated is not None:
-        bound = expressions.assigned(ddl, old, column, parse_expression(column.generated))
-        assert bound is not None, "checked when the expression was accepted"
-        bound = expressions.of_domain(ddl, bound, column.domain)
-        return _NewValue(evaluator(ddl, old, bound), constant=False)
-    if column.identity:
-        sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (new.id, column.id))
+        return _NewValue(generator(ddl, old, column), constant=False)
+    if (identity := identity_of(ddl.catalog, new, column)) is not None:
+        sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (identity[0].id, identity[1].id))
         text = build.next_value_of(sequence)
     else:
         text = column_default(column, ddl.catalog) or ("NULL" if column.domain else "")
@@ -171,7 +177,7 @@ def _current(ddl: Ddl, table: Table) -> Table:
     return found
 
 
-# ---- defaults, NOT NULL, identity ----------------------------------------------------------------
+# ---- defaults and identity -----------------------------------------------------------------------
 
 
 async def set_default(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -200,40 +206,6 @@ def with_default(ddl: Ddl, table: Table, command: Node) -> Table:
     return build.replace_column(table, replace(column, default=default))
 
 
-async def set_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
-    """SET NOT NULL, verified over the rows."""
-    column = build.existing_column(table, command["name"])
-    if column.not_null:
-        return table
-    await verify_not_null(ddl, table, column.id, column.name)
-    return await _put(ddl, build.replace_column(table, replace(column, not_null=True)))
-
-
-async def drop_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
-    """DROP NOT NULL. Raises: 42P16 for a primary key column, 42601 for an identity column."""
-    column = build.existing_column(table, command["name"])
-    if column.identity:
-        raise QueryError(f'column "{column.name}" of relation "{table.name}" is an identity column', "42601")
-    key = build.primary_key(table)
-    if key is not None and any(part.column_id == column.id for part in key.columns):
-        raise QueryError(f'column "{column.name}" is in a primary key', "42P16")
-    if any(part.column_id == column.id for index in table.indexes if index.replica_identity for part in index.columns):
-        raise QueryError(f'column "{column.name}" is in index used as replica identity', "42P16")
-    return await _put(ddl, build.replace_column(table, replace(column, not_null=False)))
-
-
-async def drop_expression(ddl: Ddl, table: Table, command: Node) -> Table:
-    """DROP EXPRESSION [IF EXISTS]: the stored values stay."""
-    column = build.existing_column(table, command["name"])
-    if column.generated is None:
-        text = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
-        if not command.get("missing_ok"):
-            raise QueryError(text, "55000")
-        ddl.notice(text + ", skipping")
-        return table
-    return await _put(ddl, build.replace_column(table, replace(column, generated=None)))
-
-
 async def add_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     """ADD GENERATED ... AS IDENTITY."""
     column = build.existing_column(table, command["name"])
@@ -243,6 +215,7 @@ async def add_identity(ddl: Ddl, table: Table, command: Node) -> Table:
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     if not column.not_null:
         raise QueryError(f"{place} must be declared NOT NULL before identity can be added", "55000")
+    build.require_valid_not_null(table, column)
     if column.identity:
         raise QueryError(f"{place} is already an identity column", "55000")
     if column.default is not None:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import (
     Check,
+    ForeignKey,
     Index,
     Sharding,
     Table,
@@ -65,9 +66,12 @@ async def add_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
 
 async def _with_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
     """The table with a new CHECK. One that it has only inherited so far becomes its own as well."""
-    if any(check.name == wanted.name and not check_descent(table, check).local for check in table.checks):
-        own = build.merge_check(ddl, table, await build.new_check(ddl, table, wanted))
-        return with_check_descent(table, own, Descent(check_descent(table, own).parents))
+    for place, own in enumerate(table.checks):
+        if own.name == wanted.name and not check_descent(table, own).local:
+            table = await build.restate_check(ddl, table, wanted)
+            if table.checks[place].validated and not own.validated:
+                await verify_check(ddl, table, own)
+            return with_check_descent(table, own, Descent(check_descent(table, own).parents))
     table = await build.add_check(ddl, table, wanted)
     if wanted.validated:
         await verify_check(ddl, table, table.checks[-1])
@@ -117,7 +121,7 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
         table = await build.add_key(ddl, table, wanted)
         for column in table.columns:
             if column.not_null and column not in before.columns:
-                await verify_not_null(ddl, before, column.id, column.name)
+                await verify_not_null(ddl, before, column)
         return await build_index(ddl, table, table.indexes[-1])
     return await _add_primary_key(ddl, table, wanted)
 
@@ -198,19 +202,41 @@ async def remove_foreign_key(ddl: Ddl, table: Table, oid: int) -> Table:
 
 
 async def alter_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
-    """ALTER CONSTRAINT [NOT] DEFERRABLE [INITIALLY ...] of a foreign key."""
+    """ALTER CONSTRAINT [NOT] DEFERRABLE [INITIALLY ...] and [NOT] ENFORCED of a foreign key."""
     node = command["def"]["ATAlterConstraint"]
-    name = node["conname"]
-    if not any(key.name == name for key in table.foreign_keys):
-        if name in build.constraint_names(table):
-            raise QueryError(f'constraint "{name}" of relation "{table.name}" is not a foreign key constraint', "42809")
-        raise QueryError(f'constraint "{name}" of relation "{table.name}" does not exist', "42704")
-    deferrable, deferred = bool(node.get("deferrable")), bool(node.get("initdeferred"))
-    keys = tuple(
-        replace(key, deferrable=deferrable, initially_deferred=deferred) if key.name == name else key
-        for key in table.foreign_keys
-    )
+    key = _altered_key(table, node)
+    if node.get("alterDeferrability"):
+        key = replace(key, deferrable=bool(node.get("deferrable")), initially_deferred=bool(node.get("initdeferred")))
+    enforced = bool(node.get("is_enforced"))
+    if node.get("alterEnforceability") and enforced != key.enforced:
+        key = replace(key, enforced=enforced, validated=enforced)
+        await keep_referenced(ddl, _target_of(ddl, key))
+        if enforced:
+            await verify_foreign_key(ddl, table, key, _target_of(ddl, key))
+    keys = tuple(key if other.oid == key.oid else other for other in table.foreign_keys)
     return await _put(ddl, replace(table, foreign_keys=keys))
+
+
+def _altered_key(table: Table, node: Node) -> ForeignKey:
+    """The foreign key that ALTER CONSTRAINT names. Raises: 42704, 42809."""
+    name = node["conname"]
+    what = f'constraint "{name}" of relation "{table.name}"'
+    if name not in table.constraint_names():
+        raise QueryError(f"{what} does not exist", "42704")
+    key = next((key for key in table.foreign_keys if key.name == name), None)
+    if key is None and node.get("alterEnforceability"):
+        raise QueryError(f"cannot alter enforceability of {what}", "42809")
+    if node.get("alterInheritability"):
+        raise QueryError(f"{what} is not a not-null constraint", "42809")
+    if key is None:
+        raise QueryError(f"{what} is not a foreign key constraint", "42809")
+    return key
+
+
+def _target_of(ddl: Ddl, key: ForeignKey) -> Table:
+    target = ddl.catalog.table_by_id(key.target)
+    assert target is not None, "a referenced table cannot be dropped alone"
+    return target
 
 
 async def switch_foreign_keys(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -221,6 +247,9 @@ async def switch_foreign_keys(ddl: Ddl, table: Table, command: Node) -> Table:
 async def validate_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
     """VALIDATE CONSTRAINT of a NOT VALID check or foreign key."""
     name = command["name"]
+    constraints: list[Check | ForeignKey] = [*table.checks, *table.foreign_keys]
+    if any(one.name == name and not one.enforced for one in constraints):
+        raise QueryError("cannot validate NOT ENFORCED constraint", "55000")
     for check in table.checks:
         if check.name == name:
             await verify_check(ddl, table, check)
@@ -228,9 +257,7 @@ async def validate_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
             return await _put(ddl, replace(table, checks=checks))
     for key in table.foreign_keys:
         if key.name == name:
-            target = ddl.catalog.table_by_id(key.target)
-            assert target is not None, "a referenced table cannot be dropped alone"
-            await verify_foreign_key(ddl, table, key, target)
+            await verify_foreign_key(ddl, table, key, _target_of(ddl, key))
             keys = tuple(replace(k, validated=True) if k.oid == key.oid else k for k in table.foreign_keys)
             return await _put(ddl, replace(table, foreign_keys=keys))
     if any(index.constraint and index.name == name for index in table.indexes):

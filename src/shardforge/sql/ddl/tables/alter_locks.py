@@ -10,11 +10,12 @@ from typing import Final
 
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Node
+from shardforge.sql.ddl.tables.not_null import VALIDATE
 from shardforge.sql.ddl.tables.storage_options import named_options
 
 _BESIDE_WRITERS: Final = frozenset(
     {"AT_ValidateConstraint", "AT_SetStatistics", "AT_SetOptions", "AT_ResetOptions", "AT_ClusterOn", "AT_DropCluster"}
-    | {"AT_AttachPartition", "AT_DetachPartitionFinalize"}
+    | {"AT_AttachPartition", "AT_DetachPartitionFinalize", VALIDATE}
 )
 _TRIGGER_SWITCHES: Final = ("AT_EnableTrig", "AT_DisableTrig", "AT_EnableAlwaysTrig", "AT_EnableReplicaTrig")
 """How the names of these commands begin."""

@@ -14,6 +14,7 @@ from shardforge.sql.catalog.descriptors import Index, Sequence, Sharding, Table
 from shardforge.sql.ddl.backfill.conversion import copied_columns
 from shardforge.sql.ddl.backfill.rewrite import rewrite
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.expressions import refuse_virtual
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.replication.following import naming
 from shardforge.sql.ddl.tables import table_builder as build
@@ -31,6 +32,7 @@ def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
     """Where a table's rows live by these options. Raises: 42703, 42701, 22023, 42P16, 42704, 0A000."""
     by_name = {column.name: column.id for column in build.visible_columns(table)}
     sharding = sharding_of(options, by_name, ddl.store.default_sharding)
+    refuse_virtual(table, set(sharding.shard_key), "shard keys")
     for column in table.columns:
         if column.id in sharding.shard_key:
             build.require_order(column.type_oid)
@@ -167,7 +169,7 @@ def _check_identifies(table: Table, index: Index) -> None:
         if found:
             raise QueryError(f'cannot use {word} index "{index.name}" as replica identity', "0A000")
     for column in table.columns:
-        if column.id in attnums and not column.not_null:
+        if column.id in attnums and not column.never_stores_null:
             message = f'index "{index.name}" cannot be used as replica identity because column "{column.name}"'
             raise QueryError(f"{message} is nullable", "42809")
 

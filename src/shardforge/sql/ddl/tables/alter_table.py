@@ -27,7 +27,7 @@ from shardforge.sql.ddl.routines.triggers import ENABLED, enable_triggers
 from shardforge.sql.ddl.tables import alter_columns as columns
 from shardforge.sql.ddl.tables import alter_constraints as constraints
 from shardforge.sql.ddl.tables import alter_options as options
-from shardforge.sql.ddl.tables import typed_tables
+from shardforge.sql.ddl.tables import generated_columns, not_null, typed_tables
 from shardforge.sql.ddl.tables.alter_column_type import alter_types, read_by_using
 from shardforge.sql.ddl.tables.alter_locks import lock_mode
 from shardforge.sql.ddl.tables.drop_constraint import drop_constraint
@@ -69,17 +69,20 @@ async def _nothing(ddl: Ddl, table: Table, command: Node) -> Table:
 _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
     "AT_DropColumn": (0, columns.drop_column),
     "AT_DropConstraint": (0, drop_constraint),
-    "AT_DropNotNull": (0, columns.drop_not_null),
-    "AT_DropExpression": (0, columns.drop_expression),
+    "AT_DropNotNull": (0, not_null.drop_not_null),
+    "AT_DropExpression": (0, generated_columns.drop_expression),
     "AT_DropIdentity": (0, columns.drop_identity),
     "AT_AddColumn": (2, columns.add_column),
     "AT_ColumnDefault": (3, columns.set_default),
-    "AT_SetNotNull": (3, columns.set_not_null),
+    "AT_SetNotNull": (3, not_null.set_not_null),
+    "AT_SetExpression": (3, generated_columns.set_expression),
     "AT_AddIdentity": (3, columns.add_identity),
     "AT_SetIdentity": (3, columns.set_identity),
     "AT_AddConstraint": (4, constraints.add_constraint),
     "AT_AlterConstraint": (5, constraints.alter_constraint),
     "AT_ValidateConstraint": (5, constraints.validate_constraint),
+    not_null.SET_INHERIT: (5, not_null.set_inherit),
+    not_null.VALIDATE: (5, not_null.validate),
     "AT_SetRelOptions": (5, options.set_options),
     "AT_ResetRelOptions": (5, options.set_options),
     "AT_SetStatistics": (5, options.tune_column),
@@ -114,7 +117,10 @@ async def alter_table(ddl: Ddl, node: Node) -> str:
         return await alter_composite(ddl, node, _alter_with_descendants)
     found = find(ddl, node["relation"])
     if isinstance(found, Table):
-        typed_tables.check_commands(found, [item["AlterTableCmd"] for item in node["cmds"]])
+        commands, only = [item["AlterTableCmd"] for item in node["cmds"]], not node["relation"].get("inh")
+        typed_tables.check_commands(found, commands)
+        commands = [not_null.by_column(ddl, found, command, only=only) for command in commands]
+        node = {**node, "cmds": [{"AlterTableCmd": command} for command in commands]}
     return await _alter_with_descendants(ddl, node)
 
 
@@ -190,6 +196,8 @@ async def _alter(ddl: Ddl, node: Node) -> str:
             table = await _COMMANDS[command["subtype"]][1](ddl, table, command)
         if table.policies or table.rules:  # which follow the names of columns
             table = ddl.catalog.table_by_id(table.id) or table
+        if command["subtype"] in ("AT_AddColumn", "AT_AddConstraint"):
+            table = await not_null.store_names(ddl, table)
     return _TAGS[kind]
 
 

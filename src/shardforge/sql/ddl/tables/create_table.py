@@ -33,6 +33,7 @@ from shardforge.sql.ddl.tables.definition import (
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.inheritance import merge, read_parents, settled, tell_parents
 from shardforge.sql.ddl.tables.like import COMMENTS, STATISTICS, copy_like, finish_like
+from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_indexes
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
@@ -64,9 +65,9 @@ async def create_table(ddl: Ddl, node: Node) -> str:
     for element in node.get("tableElts", []):
         match element:
             case {"ColumnDef": column} if parent is not None:
-                read_column_options(column, name, definition, "partitions")
+                read_column_options(ddl, column, name, definition, "partitions")
             case {"ColumnDef": column} if of_type is not None:
-                read_column_options(column, name, definition, "typed tables")
+                read_column_options(ddl, column, name, definition, "typed tables")
             case {"ColumnDef": column}:
                 read_column(ddl, column, name, definition)
             case {"Constraint": constraint}:
@@ -78,6 +79,7 @@ async def create_table(ddl: Ddl, node: Node) -> str:
     parents = [] if parent is not None else await read_parents(ddl, node, temporary=bool(schema.temporary_session))
     heritage = merge(ddl, parents, definition) if parents else None
     table, extras = await _build(ddl, schema, relation, definition, options, node.get("partspec"))
+    table = with_not_nulls(ddl, table, definition.not_nulls, parents if parent is None else [parent])
     if heritage is not None:
         table = await settled(ddl, table, heritage)
     table = replace(table, on_commit=_on_commit(schema, node.get("oncommit")), of_type=of_type.id if of_type else 0)
@@ -173,7 +175,7 @@ async def _build(
     inherited = {check.name for check in definition.checks if check.inherited}
     for check in definition.checks:
         if check.name in inherited and not check.inherited:
-            build.merge_check(ddl, table, await build.new_check(ddl, table, check))
+            table = await build.restate_check(ddl, table, check)
         else:
             table = await build.add_check(ddl, table, check)
     for key in sorted(definition.keys, key=lambda key: not key.primary):

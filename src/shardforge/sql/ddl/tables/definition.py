@@ -24,6 +24,7 @@ _CONTRADICTIONS: Final = {
     ("CONSTR_ATTR_DEFERRABLE", "CONSTR_ATTR_NOT_DEFERRABLE"): "multiple DEFERRABLE/NOT DEFERRABLE clauses not allowed",
     ("CONSTR_ATTR_DEFERRED", "CONSTR_ATTR_IMMEDIATE"): "multiple INITIALLY IMMEDIATE/DEFERRED clauses not allowed",
     ("CONSTR_ATTR_DEFERRED", "CONSTR_ATTR_NOT_DEFERRABLE"): "constraint declared INITIALLY DEFERRED must be DEFERRABLE",
+    ("CONSTR_ATTR_ENFORCED", "CONSTR_ATTR_NOT_ENFORCED"): "multiple ENFORCED/NOT ENFORCED clauses not allowed",
 }
 
 
@@ -43,6 +44,7 @@ class ColumnDefinition:
     identity_options: list[Node] = field(default_factory=list)
     generated: Node | None = None
     generated_text: str | None = None
+    virtual: bool = False
     collation: str = ""
     comment: str | None = None
     domain: int = 0
@@ -54,9 +56,10 @@ class ColumnDefinition:
             column.name,
             column.type_oid,
             column.typmod,
-            not_null=column.not_null,
+            not_null=column.passes_not_null,
             default_text=column.default,
             generated_text=column.generated,
+            virtual=column.virtual,
             collation=column.collation,
             domain=column.domain,
         )
@@ -90,6 +93,18 @@ class CheckDefinition:
     no_inherit: bool = False
     inherited: bool = False
     """Whether a new partition has it from its table. The partition may repeat it by name."""
+    enforced: bool = True
+
+
+@dataclass(slots=True)
+class NotNullDefinition:
+    """NOT NULL as written. `of_column`: it stands in the definition of its column."""
+
+    column: str
+    name: str | None
+    validated: bool = True
+    no_inherit: bool = False
+    of_column: bool = False
 
 
 @dataclass(slots=True)
@@ -107,6 +122,7 @@ class ForeignKeyDefinition:
     initially_deferred: bool = False
     validated: bool = True
     delete_columns: list[str] = field(default_factory=list)
+    enforced: bool = True
 
 
 @dataclass(slots=True)
@@ -132,6 +148,7 @@ class Definition:
     checks: list[CheckDefinition] = field(default_factory=list)
     foreign_keys: list[ForeignKeyDefinition] = field(default_factory=list)
     exclusions: list[ExclusionDefinition] = field(default_factory=list)
+    not_nulls: list[NotNullDefinition] = field(default_factory=list)
     with_options: set[str] = field(default_factory=set)
     """The columns that `read_column_options` has read."""
 
@@ -154,7 +171,7 @@ def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDef
     return column
 
 
-def read_column_options(node: Node, table: str, into: Definition, owners: str) -> None:
+def read_column_options(ddl: Ddl, node: Node, table: str, into: Definition, owners: str) -> None:
     """Collect what a partition says of a column that it has from its table.
 
     `owners`: what messages call such tables. Raises: 42703, 42701, 0A000.
@@ -168,12 +185,27 @@ def read_column_options(node: Node, table: str, into: Definition, owners: str) -
     into.with_options.add(name)
     given = [item["Constraint"] for item in node.get("constraints", [])]
     for constraint in given:
-        if constraint["contype"] in ("CONSTR_IDENTITY", "CONSTR_GENERATED"):
+        if constraint["contype"] == "CONSTR_GENERATED" and column.generated_text and has_own_expressions(ddl):
+            check_same_kind(name, parent_virtual=column.virtual, virtual=constraint["generated_kind"] == "v")
+        elif constraint["contype"] in ("CONSTR_IDENTITY", "CONSTR_GENERATED"):
             word = constraint["contype"].removeprefix("CONSTR_").lower()
             raise QueryError(f"{word} columns are not supported on {owners}", "0A000")
     if any(constraint["contype"] == "CONSTR_DEFAULT" for constraint in given):
         column.default_text = None
     _Constraints(table, column, into, nullability=None).read(given)
+
+
+def has_own_expressions(ddl: Ddl) -> bool:
+    """Whether a child may compute a generated column otherwise than its parent does."""
+    return ddl.catalog.database.postgresql_version >= 16
+
+
+def check_same_kind(name: str, *, parent_virtual: bool, virtual: bool, sqlstate: str = "42611") -> None:
+    """Raise unless a generated column is virtual in both a parent and its child, or in neither."""
+    if parent_virtual != virtual:
+        above, own = ("VIRTUAL", "STORED") if parent_virtual else ("STORED", "VIRTUAL")
+        detail = f"Parent column is {above}, child column is {own}."
+        raise QueryError(f'column "{name}" inherits from generated column of different kind', sqlstate, detail=detail)
 
 
 def check_collation(ddl: Ddl, node: Node, type_oid: int) -> str:
@@ -222,13 +254,15 @@ class _Constraints:
         self.column = column
         self.into = into
         self.nullability = nullability
-        self.last: KeyDefinition | ForeignKeyDefinition | None = None
+        self.last_kind = ""
+        self.last: KeyDefinition | CheckDefinition | ForeignKeyDefinition | None = None
 
     def read(self, nodes: list[Node]) -> None:
         """Collect every constraint of the column."""
         timing: set[str] = set()
         for node in nodes:
             kind = node["contype"]
+            self.last_kind = self.last_kind if kind.startswith("CONSTR_ATTR_") else kind
             timing = timing | {kind} if kind.startswith("CONSTR_ATTR_") else set()
             self._one(node)
             for pair, message in _CONTRADICTIONS.items():
@@ -243,6 +277,7 @@ class _Constraints:
             self._set_nullability(False, node)
         elif kind == "CONSTR_NOTNULL":
             self._set_nullability(True, node)
+            self.into.not_nulls.append(read_not_null(node, column.name))
         elif kind == "CONSTR_DEFAULT":
             if column.default is not None:
                 raise self._error("multiple default values specified", node)
@@ -258,7 +293,9 @@ class _Constraints:
         elif kind == "CONSTR_GENERATED":
             if column.generated is not None:
                 raise self._error("multiple generation clauses specified", node)
-            column.generated = node["raw_expr"]
+            column.generated, column.virtual = node["raw_expr"], node["generated_kind"] == "v"
+        elif kind in ("CONSTR_ATTR_ENFORCED", "CONSTR_ATTR_NOT_ENFORCED"):
+            self._enforcement(node, enforced=kind == "CONSTR_ATTR_ENFORCED")
         elif kind in (
             "CONSTR_ATTR_DEFERRABLE",
             "CONSTR_ATTR_NOT_DEFERRABLE",
@@ -274,8 +311,15 @@ class _Constraints:
             raise self._error("conflicting NULL/NOT NULL declarations", node)
         self.nullability = self.column.not_null = not_null
 
+    def _enforcement(self, node: Node, *, enforced: bool) -> None:
+        if self.last_kind not in ("CONSTR_CHECK", "CONSTR_FOREIGN"):
+            word = "ENFORCED" if enforced else "NOT ENFORCED"
+            raise QueryError(f"misplaced {word} clause", "42601", position=position_of(node))
+        assert isinstance(self.last, CheckDefinition | ForeignKeyDefinition), "that is its kind"
+        self.last.enforced = self.last.validated = enforced
+
     def _attribute(self, kind: str, node: Node) -> None:
-        if self.last is None:
+        if self.last is None or isinstance(self.last, CheckDefinition):
             word = {
                 "CONSTR_ATTR_DEFERRABLE": "DEFERRABLE",
                 "CONSTR_ATTR_NOT_DEFERRABLE": "NOT DEFERRABLE",
@@ -307,9 +351,16 @@ class _Constraints:
         )
 
 
+def read_not_null(node: Node, column: str | None = None) -> NotNullDefinition:
+    """A NOT NULL of the table, or of `column`."""
+    valid, no_inherit = not node.get("skip_validation"), bool(node.get("is_no_inherit"))
+    name = column or strings(node["keys"])[0]
+    return NotNullDefinition(name, node.get("conname"), valid, no_inherit, of_column=column is not None)
+
+
 def read_constraint(
     node: Node, into: Definition, *, column: str | None = None
-) -> KeyDefinition | ForeignKeyDefinition | None:
+) -> KeyDefinition | CheckDefinition | ForeignKeyDefinition | None:
     """Collect a table constraint (or a column's, over `column`) into the definition."""
     kind = node["contype"]
     name = node.get("conname")
@@ -332,7 +383,11 @@ def read_constraint(
         return key
     if kind == "CONSTR_CHECK":
         valid, no_inherit = not node.get("skip_validation"), bool(node.get("is_no_inherit"))
-        into.checks.append(CheckDefinition(name, node["raw_expr"], valid, no_inherit=no_inherit))
+        enforced = bool(node.get("is_enforced"))
+        into.checks.append(CheckDefinition(name, node["raw_expr"], valid, no_inherit=no_inherit, enforced=enforced))
+        return into.checks[-1]
+    if kind == "CONSTR_NOTNULL":
+        into.not_nulls.append(read_not_null(node))
         return None
     if kind == "CONSTR_FOREIGN":
         foreign_key = ForeignKeyDefinition(
@@ -347,6 +402,7 @@ def read_constraint(
             deferred,
             not node.get("skip_validation"),
             strings(node.get("fk_del_set_cols", [])),
+            bool(node.get("is_enforced")),
         )
         into.foreign_keys.append(foreign_key)
         return foreign_key

@@ -19,7 +19,13 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition
+from shardforge.sql.ddl.tables.definition import (
+    CheckDefinition,
+    ColumnDefinition,
+    Definition,
+    check_same_kind,
+    has_own_expressions,
+)
 from shardforge.sql.types.registry import format_type
 
 
@@ -108,9 +114,9 @@ def _merge_inherited(ddl: Ddl, known: ColumnDefinition, column: Column, conflict
     """A column that two parents have. `conflicts`: what only the table's own definition can settle."""
     ddl.notice(f'merging multiple inherited definitions of column "{column.name}"')
     _check_alike(ddl, known, column, "inherited column")
-    if (known.generated_text is None) != (column.generated is None):
+    if (known.generated_text is None) != (column.generated is None) or known.virtual != column.virtual:
         raise QueryError(f'inherited column "{column.name}" has a generation conflict', "42804")
-    known.not_null = known.not_null or column.not_null
+    known.not_null = known.not_null or column.passes_not_null
     if known.default_text is None:
         known.default_text = column.default
     elif column.default is not None and column.default != known.default_text:
@@ -144,21 +150,25 @@ def _merge_own(
             ddl.notice(f'moving and merging column "{column.name}" with inherited definition', detail=detail)
         _check_alike(ddl, known, column, "column")
         has_default = column.default is not None or column.default_text is not None or column.serial
-        _check_generated(known, column, has_default=has_default)
+        _check_generated(ddl, known, column, has_default=has_default)
         column.not_null = column.not_null or known.not_null
         if has_default or column.generated is not None or column.generated_text is not None:
             conflicts.pop(column.name, None)
         elif not column.identity:
             column.default_text, column.generated_text = known.default_text, known.generated_text
+            column.virtual = known.virtual
         columns[column.name] = column
         found.columns[column.name] = Descent(found.columns[column.name].parents)
 
 
-def _check_generated(known: ColumnDefinition, own: ColumnDefinition, *, has_default: bool) -> None:
+def _check_generated(ddl: Ddl, known: ColumnDefinition, own: ColumnDefinition, *, has_default: bool) -> None:
     """Raises: 42611."""
-    if known.generated_text is None:
+    if known.generated_text is None and not own.virtual:
         return
-    if own.generated is not None or own.generated_text is not None:
+    generated = own.generated is not None or own.generated_text is not None
+    if generated and known.generated_text is not None and has_own_expressions(ddl):
+        check_same_kind(own.name, parent_virtual=known.virtual, virtual=own.virtual)
+    elif generated:
         raise QueryError(
             f'child column "{own.name}" specifies generation expression',
             "42611",
@@ -183,14 +193,16 @@ def _merge_checks(parents: list[Table], into: Definition, found: Heritage) -> No
             found.checks[check.name] = Descent(1 if known is None else known.parents + 1, local=False)
     found.again = [check for check in into.checks if check.name in texts]
     own = [check for check in into.checks if check.name not in texts]
-    into.checks[:] = [*(CheckDefinition(name, None, text=text) for name, text in texts.items()), *own]
+    enforced = {check.name for parent in parents for check in parent.checks if check.enforced and not check.no_inherit}
+    inherited = [CheckDefinition(name, None, text=text, enforced=name in enforced) for name, text in texts.items()]
+    into.checks[:] = [*inherited, *own]
 
 
 async def settled(ddl: Ddl, table: Table, heritage: Heritage) -> Table:
     """The new table, with its place in the family. Raises: 42710 where CHECKs of one name differ."""
     for again in heritage.again:
         assert again.name is not None, "it is a parent's name"
-        build.merge_check(ddl, table, await build.new_check(ddl, table, again))
+        table = await build.restate_check(ddl, table, again)
         heritage.checks[again.name] = Descent(heritage.checks[again.name].parents)
     return replace(
         table,
@@ -245,19 +257,37 @@ def check_same_type(child: Table, own: Column, column: Column) -> None:
         raise QueryError(f'child table "{child.name}" has different type for column "{own.name}"', "42804")
     if own.collation != column.collation:
         raise QueryError(f'child table "{child.name}" has different collation for column "{own.name}"', "42P21")
+    if own.virtual != column.virtual and None in (own.generated, column.generated):
+        must = "must not" if own.virtual else "must"
+        raise QueryError(f'column "{own.name}" in child table {must} be a generated column', "42804")
+    check_same_kind(own.name, parent_virtual=column.virtual, virtual=own.virtual, sqlstate="42804")
 
 
-def own_column(table: Table, column: Column) -> Column:
+def _check_not_null(child: Table, own: Column, column: Column) -> None:
+    """Raises: 42804 or 42P17 unless a child's column promises as much as the NOT NULL of its parent's."""
+    above, mine = column.not_null_constraint, own.not_null_constraint
+    if not own.not_null:
+        named = "" if above is None else f' "{child.name}"'
+        raise QueryError(f'column "{column.name}" in child table{named} must be marked NOT NULL', "42804")
+    if mine is not None and (mine.no_inherit or (not mine.validated and (above is None or above.validated))):
+        raise _conflict(child, mine.name, "non-inherited" if mine.no_inherit else "NOT VALID")
+
+
+def _conflict(child: Table, name: str, reason: str) -> QueryError:
+    return QueryError(f'constraint "{name}" conflicts with {reason} constraint on child table "{child.name}"', "42P17")
+
+
+def own_column(ddl: Ddl, table: Table, column: Column) -> Column:
     """The table's column for one of a parent. Raises: 42804, 42P21."""
     own = build.column_named(table, column.name)
     if own is None:
         raise QueryError(f'child table is missing column "{column.name}"', "42804")
     check_same_type(table, own, column)
-    if column.not_null and not own.not_null:
-        raise QueryError(f'column "{column.name}" in child table must be marked NOT NULL', "42804")
+    if column.passes_not_null:
+        _check_not_null(table, own, column)
     if column.generated is not None and own.generated is None:
         raise QueryError(f'column "{column.name}" in child table must be a generated column', "42804")
-    if column.generated is not None and own.generated != column.generated:
+    if column.generated is not None and own.generated != column.generated and not has_own_expressions(ddl):
         message = f'column "{column.name}" in child table has a conflicting generation expression'
         raise QueryError(message, "42804")
     return own
@@ -271,8 +301,7 @@ def own_check(table: Table, check: Check) -> Check:
     if own.expression != check.expression:
         message = f'child table "{table.name}" has different definition for check constraint "{check.name}"'
         raise QueryError(message, "42804")
-    reason = "non-inherited" if own.no_inherit else "NOT VALID" if check.validated and not own.validated else ""
+    reason = "non-inherited" if own.no_inherit else build.weakness(own, check)
     if reason:
-        message = f'constraint "{own.name}" conflicts with {reason} constraint on child table "{table.name}"'
-        raise QueryError(message, "42P17")
+        raise _conflict(table, own.name, reason)
     return own

@@ -21,6 +21,7 @@ from shardforge.sql.ddl.backfill.by_rows import verify_check
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find_table, range_var, strings
 from shardforge.sql.ddl.routines.triggers import refuse_row_transitions
+from shardforge.sql.ddl.tables import not_null
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_column_type import read_by_using
 from shardforge.sql.ddl.tables.alter_constraints import without_check
@@ -38,11 +39,11 @@ from shardforge.sql.ddl.tables.inheritance import (
 )
 from shardforge.sql.ddl.tables.partition_changes import as_stored
 from shardforge.sql.ddl.tables.partition_rules import has_inherited_check
+from shardforge.sql.stored.not_nulls import not_null_named
 
 Alter = Callable[[Ddl, Node], Awaitable[str]]
 _SAME: Final = frozenset(
-    {"AT_AlterColumnType", "AT_ColumnDefault", "AT_SetNotNull", "AT_DropNotNull", "AT_DropExpression"}
-    | {"AT_ValidateConstraint"}
+    {"AT_AlterColumnType", "AT_ColumnDefault", "AT_SetExpression", "AT_DropExpression", "AT_ValidateConstraint"}
 )
 """Commands that each descendant carries out once. Columns and CHECKs come and go from parent to child."""
 
@@ -60,6 +61,7 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
     tag = await alter(ddl, node)
     with ddl.permitted():
         same = [command for command in commands if command["subtype"] in _SAME] + _not_null_by_key(commands)
+        same += [one for one in commands if one["subtype"] in not_null.PASSED_DOWN and not_null.goes_down(before, one)]
         retyped = [command for command in same if command["subtype"] == "AT_AlterColumnType"]
         early = retyped if read_by_using(commands) else []  # before the descendants lose the columns that USING reads
         await _alter_descendants(ddl, found, node, [] if only else early, alter)
@@ -241,7 +243,7 @@ async def _without_parents_check(ddl: Ddl, child: Table, check: Check, *, only: 
 
 async def _with_parents_check(ddl: Ddl, child: Table, check: Check) -> Table:
     """Raises: 42710 for another constraint of that name, 23514."""
-    if check.name not in build.constraint_names(child):
+    if check.name not in child.constraint_names():
         made = replace(check, oid=await ddl.new_oid())
         if made.validated:
             await verify_check(ddl, child, made)
@@ -261,6 +263,8 @@ def renamed_along(ddl: Ddl, table: Table, node: Node) -> list[Table]:
         if of_column:
             column = build.column_named(member, name)
             return None if column is None else column_descent(member, column).parents
+        if (own := not_null_named(ddl.catalog, member, name)) is not None:
+            return None if own.no_inherit else own.parents
         named = (check for check in member.checks if check.name == name and not check.no_inherit)
         return next((check_descent(member, check).parents for check in named), None)
 
@@ -274,7 +278,7 @@ def renamed_along(ddl: Ddl, table: Table, node: Node) -> list[Table]:
         raise QueryError(f"{what} must be renamed in child tables too", "42P16")
     if any((parents(member) or 0) > edges for member, edges in [(table, 0), *found]):
         raise QueryError(f"cannot rename {what}", "42P16")
-    return [member for member, _ in found]
+    return [member for member, _ in found if parents(member) is not None]
 
 
 # ---- INHERIT and NO INHERIT ----------------------------------------------------------------------
@@ -296,7 +300,7 @@ async def add_parent(ddl: Ddl, table: Table, command: Node) -> Table:
     refuse_row_transitions(table, "an inheritance child", "inheritance hierarchies")
     columns, checks = dict(place.columns), dict(place.checks)
     for column in build.visible_columns(parent):
-        own = own_column(table, column)
+        own = own_column(ddl, table, column)
         descent = column_descent(table, own)
         columns[own.id] = Descent(descent.parents + 1, descent.local)
     for check in parent.checks:

@@ -15,9 +15,16 @@ from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, Ind
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing, range_name, schema_of
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition, KeyDefinition
+from shardforge.sql.ddl.tables.definition import (
+    CheckDefinition,
+    ColumnDefinition,
+    Definition,
+    KeyDefinition,
+    NotNullDefinition,
+)
 from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.stored.chosen_names import index_names
+from shardforge.sql.stored.not_nulls import not_nulls
 
 COMMENTS: Final = 1
 CONSTRAINTS: Final = 4
@@ -35,9 +42,14 @@ async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]
     for column in build.visible_columns(source):
         require_storable(ddl, column.type_oid)
         into.columns.append(_column(ddl, source, column, wanted))
+    for one in not_nulls(ddl.catalog, source):
+        plain = one.column.not_null_constraint is None
+        into.not_nulls.append(NotNullDefinition(one.column.name, one.name, no_inherit=one.no_inherit, of_column=plain))
     if wanted & CONSTRAINTS:
         into.checks.extend(
-            CheckDefinition(check.name, None, text=check.expression, no_inherit=check.no_inherit)
+            CheckDefinition(
+                check.name, None, text=check.expression, no_inherit=check.no_inherit, enforced=check.enforced
+            )
             for check in source.checks
         )
     if wanted & INDEXES:
@@ -85,7 +97,7 @@ def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefin
     if wanted & DEFAULTS:
         copied.default_text = column.default
     if wanted & GENERATED:
-        copied.generated_text = column.generated
+        copied.generated_text, copied.virtual = column.generated, column.virtual
     if wanted & IDENTITY and column.identity:
         copied.identity = column.identity
         owned = next((s for s in ddl.catalog.sequences() if s.owned_by == (source.id, column.id)), None)

@@ -18,6 +18,7 @@ from shardforge.sql.ddl.backfill.by_rows import verify_foreign_key
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, find_table, missing
 from shardforge.sql.ddl.routines.triggers import ENABLED, refuse_row_transitions, switch_for_partitions
+from shardforge.sql.ddl.tables import not_null
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.inheritance import own_check, own_column
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
@@ -37,8 +38,8 @@ _PASSED: Final = frozenset(
         "AT_DropColumn",
         "AT_AlterColumnType",
         "AT_ColumnDefault",
-        "AT_SetNotNull",
-        "AT_DropNotNull",
+        *not_null.PASSED_DOWN,
+        "AT_SetExpression",
         "AT_DropExpression",
         "AT_ValidateConstraint",
         "AT_AlterConstraint",
@@ -85,9 +86,9 @@ def as_stored(table: Table, node: Node) -> Node:
     if column.default is not None:
         default = {"contype": "CONSTR_DEFAULT", "raw_expr": parse_expression(column.default)}
         constraints.append({"Constraint": default})
-    if column.not_null:
+    if column.passes_not_null:
         constraints.append({"Constraint": {"contype": "CONSTR_NOTNULL"}})
-    made = {**node, "constraints": constraints}
+    made = {**node, "constraints": constraints, "inherited": True}
     if node["typeName"]["names"][-1]["String"]["sval"].lower().endswith(("serial", "serial2", "serial4", "serial8")):
         sizes = {20: "int8", 21: "int2", 23: "int4"}
         names = [{"String": {"sval": word}} for word in ("pg_catalog", sizes[column.type_oid])]
@@ -117,14 +118,14 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     if partition.id in lineage(ddl, table):
         raise QueryError("circular inheritance not allowed", "42P07")
     check_persistence(table, temporary=bool(partition.temporary_session), verb="attach")
-    _check_columns(table, partition)
+    _check_columns(ddl, table, partition)
     refuse_row_transitions(partition, "a partition", "partitions")
     for key in table.foreign_keys:
         if key.target == partition.id:
             message = f'cannot attach table "{partition.name}" as a partition because it is referenced by foreign key'
             raise QueryError(f'{message} "{key.name}"', "0A000")
     await _lock_related(ddl, table)
-    await join(ddl, table, partition, bound, empty=False)
+    await join(ddl, table, not_null.as_partition(table, partition), bound, empty=False)
     now = ddl.catalog.table_by_id(table.id)
     assert now is not None, "the table is locked"
     message = f'partition constraint of relation "{partition.name}" is violated by some row'
@@ -146,7 +147,7 @@ def _require_partitioned(table: Table) -> None:
         raise QueryError(f'table "{table.name}" is not partitioned', "42P17")
 
 
-def _check_columns(table: Table, partition: Table) -> None:
+def _check_columns(ddl: Ddl, table: Table, partition: Table) -> None:
     """Raises: 42804, 42P21 or 42P17 unless a new partition has its table's columns and CHECKs, and no other columns."""
     for own in build.visible_columns(partition):
         if build.column_named(table, own.name) is None:
@@ -156,7 +157,7 @@ def _check_columns(table: Table, partition: Table) -> None:
                 detail="The new partition may contain only the columns present in parent.",
             )
     for column in build.visible_columns(table):
-        if own_column(partition, column).generated != column.generated:
+        if own_column(ddl, partition, column).generated is not None and column.generated is None:
             raise QueryError(f'column "{column.name}" in child table must not be a generated column', "42804")
     for check in table.checks:
         own_check(partition, check)
@@ -206,7 +207,7 @@ async def _check_referring(ddl: Ddl, table: Table, gone: Table) -> None:
         assert whole is not None, "of the table's own lineage"
         for source in filter(None, map(ddl.catalog.table_by_id, whole.referenced_by)):
             for key in source.foreign_keys if source.partitioning is None else ():
-                if key.target == whole.id:
+                if key.target == whole.id and key.enforced:
                     await ddl.lock(source, TableLockMode.SHARE)
                     try:
                         await verify_foreign_key(ddl, source, key, whole)

@@ -10,6 +10,7 @@ from shardforge.sql.catalog.descriptors import Column, Index, Table
 from shardforge.sql.catalog.partitioning import PartitionColumn
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.pgdata import operator_by_oid
 from shardforge.sql.stored.expressions import columns_of
 
 
@@ -32,10 +33,10 @@ def check_not_in_key(ddl: Ddl, table: Table, column: Column, verb: str) -> None:
 
 
 def check_unique(table: Table, index: Index) -> None:
-    """Raises: 0A000 for a unique index that cannot tell whether another partition has the same key."""
-    if table.partitioning is None or not index.name or not index.admits_once:
+    """Raises: 0A000 for a key or an exclusion constraint whose rows may conflict with those of another partition."""
+    if table.partitioning is None or not index.name or not (index.admits_once or index.exclusion):
         return
-    word = "PRIMARY KEY" if index.is_primary_key else "UNIQUE"
+    word = "EXCLUDE" if index.exclusion else "PRIMARY KEY" if index.is_primary_key else "UNIQUE"
     if any(part.expression is not None for part in table.partitioning.columns):
         raise QueryError(
             f"unsupported {word} constraint with partition key definition",
@@ -44,8 +45,10 @@ def check_unique(table: Table, index: Index) -> None:
         )
     held = {part.column_id for part in index.columns}
     for part in table.partitioning.columns:
+        column = next(column for column in table.columns if column.id == part.column_id)
+        if part.column_id in held and index.exclusion:
+            _check_equality(index, column)
         if part.column_id not in held:
-            column = next(column for column in table.columns if column.id == part.column_id)
             raise QueryError(
                 "unique constraint on partitioned table must include all partitioning columns",
                 "0A000",
@@ -57,11 +60,12 @@ def check_unique(table: Table, index: Index) -> None:
 def check_indexes(table: Table) -> None:
     """Raises: 0A000 for an index of a partitioned table whose constraint would hold within each partition only."""
     for index in table.indexes:
-        if index.exclusion and table.partitioning is not None:
-            raise no_exclusions()
         check_unique(table, index)
 
 
-def no_exclusions() -> QueryError:
-    """The error for EXCLUDE on a partitioned table."""
-    return QueryError("exclusion constraints are not supported on partitioned tables", "0A000")
+def _check_equality(index: Index, column: Column) -> None:
+    pairs = zip(index.columns, map(operator_by_oid, index.exclusion), strict=True)
+    names = [operator.oprname for part, operator in pairs if operator and part.column_id == column.id]
+    if "=" not in names:
+        message = f'cannot match partition key to index on column "{column.name}" using non-equal operator "{names[0]}"'
+        raise QueryError(message, "0A000")

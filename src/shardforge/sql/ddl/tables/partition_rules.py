@@ -122,6 +122,7 @@ async def _check_not_null(ddl: Ddl, table: Table, names: list[str]) -> None:
     for known in partitions_of(ddl.catalog, await ddl.lock_exclusively(table)):
         partition = await ddl.lock(known, TableLockMode.ACCESS_SHARE)
         for column in build.visible_columns(partition):
-            if column.name in names and not column.not_null:
+            own = column.not_null_constraint
+            if column.name in names and not (column.passes_not_null and (own is None or own.validated)):
                 detail = f'Column "{column.name}" of relation "{partition.name}" is not already NOT NULL.'
                 raise QueryError(_ADDED_TO_ALL, "42P16", detail=detail, hint=_NO_ONLY)

@@ -41,6 +41,7 @@ from shardforge.sql.ddl.backfill.by_rows import (
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.indexes.create_index import index_part
+from shardforge.sql.ddl.indexes.exclusions import build_exclusion
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
@@ -76,6 +77,8 @@ def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             raise QueryError(f'cannot use system column "{name}" in partition key', "42P17")
         if name is not None and build.column_named(table, name) is None:
             raise QueryError(f'column "{name}" named in partition key does not exist', "42703")
+        if name is not None:
+            _check_computed_from(table, {build.existing_column(table, name).id})
         if "sval" in element.get("expr", {}).get("A_Const", {}):
             raise QueryError(f"partition key column {len(columns) + 1} has pseudo-type unknown", "42P16")
         part = index_part(ddl, table, element, "btree")
@@ -262,8 +265,13 @@ def inherited(parent: Table, into: Definition) -> None:
     """The columns, checks and keys of a partition that is made for its table."""
     for column in build.visible_columns(parent):
         into.columns.append(ColumnDefinition.inherited(column))
-    into.checks += [CheckDefinition(check.name, None, text=check.expression, inherited=True) for check in parent.checks]
-    into.keys += [_key_definition(parent, index) for index in parent.indexes if index.constraint]
+    into.checks += [
+        CheckDefinition(check.name, None, text=check.expression, inherited=True, enforced=check.enforced)
+        for check in parent.checks
+    ]
+    into.keys += [
+        _key_definition(parent, index) for index in parent.indexes if index.constraint and not index.exclusion
+    ]
 
 
 def _key_definition(parent: Table, index: Index) -> KeyDefinition:
@@ -360,7 +368,7 @@ async def _without_index(ddl: Ddl, partition: Table, gone: Index) -> Table:
 
 async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) -> Table:
     """The partition with a CHECK of its table. `joins`: it is new there, and its CHECKs have been compared."""
-    if check.name in build.constraint_names(partition):
+    if check.name in partition.constraint_names():
         if not joins:
             build.merge_check(ddl, partition, check)
         return partition
@@ -377,7 +385,7 @@ async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *,
         own for own in _matching_indexes(table, partition, index) if not joins or is_valid(ddl.catalog, partition, own)
     )
     own = next(usable, None)
-    if own is None and index.constraint:
+    if own is None and index.constraint and not index.exclusion:
         partition = await add_key(ddl, partition, _key_definition(table, index))
         own = _matching_indexes(table, partition, index)[-1]
     if own is not None:
@@ -385,12 +393,15 @@ async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *,
         return await _put(ddl, replace(partition, indexes=indexes))
     oid = TableId(await ddl.new_oid())
     columns, include = _columns_for(table, partition, index)
-    name = ddl.free_name(schema_of(ddl, partition), index_names(ddl.catalog, partition, columns, include=include))
+    names = index_names(ddl.catalog, partition, columns, "excl" if index.exclusion else "idx", include)
+    name = ddl.free_name(schema_of(ddl, partition), names)
     made = replace(index, id=oid, number=oid, name=name, columns=columns, include=include, parent=index.id)
     made = replace(made, comment=None, replica_identity=False)
+    if index.exclusion:
+        made = replace(made, constraint_oid=await ddl.new_oid())
     if empty:
         return await _put(ddl, build.with_index(partition, made))
-    return await build_index(ddl, build.with_index(partition, made), made)
+    return await (build_exclusion if index.exclusion else build_index)(ddl, build.with_index(partition, made), made)
 
 
 def _columns_for(table: Table, partition: Table, index: Index) -> tuple[tuple[IndexColumn, ...], tuple[int, ...]]:
@@ -429,11 +440,12 @@ async def _with_foreign_key(ddl: Ddl, table: Table, partition: Table, key: Forei
     deleted = tuple(ids[attnum] for attnum in key.delete_columns)
     wanted = replace(key, columns=columns, delete_columns=deleted, parent=0)
     for own in partition.foreign_keys:
-        if own.validated and replace(own, oid=key.oid, name=key.name, validated=key.validated) == wanted:
+        alike = replace(own, oid=key.oid, name=key.name, validated=key.validated) == wanted
+        if alike and (own.validated or not own.enforced):
             keys = tuple(replace(own, parent=key.oid) if other is own else other for other in partition.foreign_keys)
             return await _put(ddl, replace(partition, foreign_keys=keys))
     name = key.name
-    if name in (taken := build.constraint_names(partition)):
+    if name in (taken := partition.constraint_names()):
         names = {column.id: column.name for column in partition.columns}
         choices = object_names(partition.name, "_".join(names[attnum] for attnum in columns), "fkey")
         name = next(choice for choice in choices if choice not in taken)

@@ -102,12 +102,14 @@ def next_column_id(table: Table) -> int:
     return max([c.id for c in table.columns if not c.hidden], default=0) + 1
 
 
-def constraint_names(table: Table) -> set[str]:
-    """The names of a table's constraints."""
-    names = {index.name for index in table.indexes if index.constraint}
-    names.update(check.name for check in table.checks)
-    names.update(key.name for key in table.foreign_keys)
-    return names
+def require_valid_not_null(table: Table, column: Column) -> None:
+    """Raises: 55000 if the column's NOT NULL is NOT VALID."""
+    own = column.not_null_constraint
+    if own is not None and not own.validated:
+        hint = "You might need to validate it using ALTER TABLE ... VALIDATE CONSTRAINT."
+        raise QueryError(
+            f'incompatible NOT VALID constraint "{own.name}" on relation "{table.name}"', "55000", hint=hint
+        )
 
 
 def row_layout(table: Table) -> tuple[tuple[int, int], ...]:
@@ -161,7 +163,7 @@ def add_generated(ddl: Ddl, table: Table, wanted: ColumnDefinition) -> Table:
         return table
     column = column_named(table, wanted.name)
     assert column is not None, "the column has been added"
-    text = wanted.generated_text
+    column, text = replace(column, virtual=wanted.virtual), wanted.generated_text
     if wanted.generated is not None:
         text = expressions.generated(ddl, table, column, wanted.generated)
     return replace_column(table, replace(column, generated=text))
@@ -261,12 +263,14 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
     for column in columns:
         require_order(column.type_oid)
     include = tuple(_key_column(table, name, wanted.position).id for name in wanted.include)
+    what = "primary keys" if wanted.primary else "unique constraints"
+    expressions.refuse_virtual(table, {*include, *(column.id for column in columns)}, what)
     schema = schema_of(ddl, table)
     taken = [index.name for index in table.indexes] + [table.name]
     if wanted.name is not None:
         if wanted.name in taken or ddl.catalog.relation_in(schema, wanted.name) is not None:
             raise QueryError(f'relation "{wanted.name}" already exists', "42P07")
-        if wanted.name in constraint_names(table):
+        if wanted.name in table.constraint_names():
             raise duplicate_constraint(wanted.name, table.name)
         name = wanted.name
     else:
@@ -274,9 +278,10 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
             label = object_names(table.name, None, "pkey")
         else:
             label = object_names(table.name, "_".join(wanted.columns + wanted.include), "key")
-        name = ddl.free_name(schema, label, {*taken, *constraint_names(table)})
+        name = ddl.free_name(schema, label, {*taken, *table.constraint_names()})
     if wanted.primary:
         for column in columns:
+            _check_key_not_null(table, column)
             table = replace_column(table, replace(column, not_null=True))
     oid = TableId(await ddl.new_oid())
     placing = wanted.primary and not wanted.deferrable
@@ -303,6 +308,18 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
     if placing:
         return replace(table, indexes=(index, *table.indexes))
     return with_index(table, index)
+
+
+def _check_key_not_null(table: Table, column: Column) -> None:
+    own = column.not_null_constraint
+    if own is not None and (own.no_inherit or not own.validated):
+        mark = "NO INHERIT" if own.no_inherit else "NOT VALID"
+        raise QueryError(
+            f'cannot create primary key on column "{column.name}"',
+            "55000",
+            detail=f'The constraint "{own.name}" on column "{column.name}" of table "{table.name}", marked {mark},'
+            " is incompatible with a primary key.",
+        )
 
 
 def with_index(table: Table, index: Index) -> Table:
@@ -350,7 +367,7 @@ def duplicate_constraint(name: str, table: str) -> QueryError:
 
 async def add_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
     """The table with a CHECK constraint. Raises: 42710, 42804, and what binding raises."""
-    if wanted.name in constraint_names(table):
+    if wanted.name in table.constraint_names():
         raise duplicate_constraint(wanted.name, table.name)
     return replace(table, checks=(*table.checks, await new_check(ddl, table, wanted)))
 
@@ -365,10 +382,35 @@ async def new_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Check:
     name = wanted.name
     if name is None:
         column = next(c.name for c in table.columns if c.id in used) if len(used) == 1 else None
-        name = _free(object_names(table.name, column, "check"), constraint_names(table))
+        name = _free(object_names(table.name, column, "check"), table.constraint_names())
     if wanted.no_inherit and table.partitioning is not None:
         raise QueryError(f'cannot add NO INHERIT constraint to partitioned table "{table.name}"', "42P16")
-    return Check(await ddl.new_oid(), name, text, wanted.validated, wanted.no_inherit)
+    validated = wanted.validated and wanted.enforced
+    return Check(await ddl.new_oid(), name, text, validated, wanted.no_inherit, wanted.enforced)
+
+
+async def restate_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
+    """The table that defines a CHECK which it has inherited. It may enforce one that its parents do not."""
+    other = await new_check(ddl, table, wanted)
+    own = next(check for check in table.checks if check.name == other.name)
+    if own.enforced and not other.enforced:
+        raise _conflict(table, own, "NOT ENFORCED")
+    if other.enforced and not own.enforced:
+        made = replace(own, enforced=True, validated=other.validated)
+        table = replace(table, checks=tuple(made if check is own else check for check in table.checks))
+    merge_check(ddl, table, other)
+    return table
+
+
+def weakness(own: Check, inherited: Check) -> str:
+    """The clause by which a table's CHECK promises less than its parent's; '' if there is none."""
+    if inherited.enforced and not own.enforced:
+        return "NOT ENFORCED"
+    return "NOT VALID" if inherited.validated and not own.validated else ""
+
+
+def _conflict(table: Table, own: Check, reason: str) -> QueryError:
+    return QueryError(f'constraint "{own.name}" conflicts with {reason} constraint on relation "{table.name}"', "42P17")
 
 
 def merge_check(ddl: Ddl, table: Table, other: Check) -> Check:
@@ -379,12 +421,9 @@ def merge_check(ddl: Ddl, table: Table, other: Check) -> Check:
     own = next((check for check in table.checks if check.name == other.name), None)
     if own is None or own.expression != other.expression:
         raise duplicate_constraint(other.name, table.name)
-    reason = "non-inherited" if own.no_inherit else "inherited" if other.no_inherit else ""
-    if not reason and other.validated and not own.validated:
-        reason = "NOT VALID"
+    reason = "non-inherited" if own.no_inherit else "inherited" if other.no_inherit else weakness(own, other)
     if reason:
-        message = f'constraint "{own.name}" conflicts with {reason} constraint on relation "{table.name}"'
-        raise QueryError(message, "42P17")
+        raise _conflict(table, own, reason)
     ddl.notice(f'merging constraint "{own.name}" with inherited definition')
     return own
 
@@ -406,13 +445,14 @@ async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, 
     target_columns = _target_columns(ddl, target, wanted)
     if len(columns) != len(target_columns):
         raise QueryError("number of referencing and referenced columns for foreign key disagree", "42830")
-    names = constraint_names(table)
+    names = table.constraint_names()
     if wanted.name is not None and wanted.name in names:
         raise duplicate_constraint(wanted.name, table.name)
     name = wanted.name or _free(object_names(table.name, "_".join(wanted.columns), "fkey"), names)
     for column in columns:
         if column.generated is not None:
             _check_generated(wanted)
+    expressions.refuse_virtual(table, {column.id for column in columns}, "foreign key constraints")
     key = ForeignKey(
         oid=await ddl.new_oid(),
         name=name,
@@ -425,6 +465,7 @@ async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, 
         deferrable=wanted.deferrable,
         initially_deferred=wanted.initially_deferred,
         validated=wanted.validated,
+        enforced=wanted.enforced,
         delete_columns=_delete_columns(table, columns, wanted),
     )
     check_comparable(table, key, target)

@@ -78,6 +78,8 @@ async def create_domain(ddl: Ddl, node: Node, extension: str = "") -> str:
         if kind in ("CONSTR_NULL", "CONSTR_NOTNULL"):
             if nullable not in (None, kind == "CONSTR_NULL"):
                 raise QueryError("conflicting NULL/NOT NULL constraints", "42601")
+            if constraint.get("is_no_inherit"):
+                raise QueryError("not-null constraints for domains cannot be marked NO INHERIT", "42P17")
             nullable = kind == "CONSTR_NULL"
             domain = replace(domain, not_null=not nullable)
         elif kind == "CONSTR_DEFAULT":
@@ -94,6 +96,10 @@ async def create_domain(ddl: Ddl, node: Node, extension: str = "") -> str:
 
 
 def _impossible(kind: str) -> QueryError:
+    if kind == "CONSTR_NOTNULL":
+        return unsupported("ALTER DOMAIN ... ADD NOT NULL", hint="Use SET NOT NULL.")
+    if kind.endswith("_ENFORCED"):
+        return QueryError("specifying constraint enforceability not supported for domains", "42P17")
     text = _IMPOSSIBLE.get(kind, "specifying constraint deferrability not supported for domains")
     return QueryError(text, "42601" if kind in _IMPOSSIBLE and "GENERATED" not in text else "0A000")
 

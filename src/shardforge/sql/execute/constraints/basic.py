@@ -10,7 +10,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Column, Index, Table
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.execute.constraints.finite_intervals import may_hold_intervals, require_finite
 from shardforge.sql.execute.context import Row
@@ -30,7 +30,8 @@ def shown_row(table: Table, attnums: Sequence[int], row: Row, settings: Any) -> 
         column = columns.get(attnum)
         if column is None or column.dropped or column.hidden:
             continue
-        text = "null" if value is None else output_function(column.type_oid, settings)(value)
+        absent = "virtual" if column.virtual else "null"
+        text = absent if value is None else output_function(column.type_oid, settings)(value)
         parts.append(text if len(text) <= SHOWN_CHARACTERS else text[:SHOWN_CHARACTERS] + "...")
     return f"Failing row contains ({', '.join(parts)})."
 
@@ -73,6 +74,11 @@ def unique_violation(change: TableChange, writer: RowWriter, index: Index, row: 
     )
 
 
+def _not_stored(row: Any, ctx: Any) -> Any:
+    """What a row stores for a virtual column, whatever a trigger has put there."""
+    return None
+
+
 class RowRules:
     """The constraints that every new row of a table must fulfil, and its generated columns."""
 
@@ -83,16 +89,20 @@ class RowRules:
         self._not_null = [
             (writer.position[column.id], column)
             for column in table.columns
-            if column.not_null and column.id in writer.position
+            if column.not_null and not column.virtual and column.id in writer.position
         ]
         self._has_intervals = any(may_hold_intervals(column.type_oid) for column in table.columns)
         self._not_null_offsets = [offset for offset, _ in self._not_null]
         self._checks = [
             (name, compile_expression(condition, writer.layout)) for name, condition in sorted(change.checks)
         ]
-        self._generated = [
-            (writer.position[attnum], compile_expression(value, writer.layout)) for attnum, value in change.generated
+        generated = [
+            (column_of(table, attnum), compile_expression(value, writer.layout)) for attnum, value in change.generated
         ]
+        self._generated = [
+            (writer.position[column.id], _not_stored if column.virtual else value) for column, value in generated
+        ]
+        self._virtual_not_null = [(column, value) for column, value in generated if column.virtual and column.not_null]
         self._domains = [
             (writer.position[attnum], compile_expression(value, writer.layout)) for attnum, value in change.domains
         ]
@@ -131,7 +141,10 @@ class RowRules:
         if None in row:
             for offset in self._not_null_offsets:
                 if row[offset] is None:
-                    raise self._null(row, ctx)
+                    raise self._null(dict(self._not_null)[offset], row, ctx)
+            for column, value in self._virtual_not_null:
+                if value(row, ctx) is None:
+                    raise self._null(column, row, ctx)
         if self._has_intervals and ctx.eval.settings.only_finite_intervals:
             require_finite(row)
         for name, check in self._checks:
@@ -162,9 +175,8 @@ class RowRules:
         change = self._change
         return "" if change.secured else shown_row(change.table, self._writer.attnums, row, ctx.eval.settings)
 
-    def _null(self, row: Row, ctx: Any) -> QueryError:
+    def _null(self, column: Column, row: Row, ctx: Any) -> QueryError:
         table = self._change.table
-        column = next(column for offset, column in self._not_null if row[offset] is None)
         return QueryError(
             f'null value in column "{column.name}" of relation "{table.name}" violates not-null constraint',
             "23502",

@@ -30,7 +30,7 @@ def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequenc
         for number, part in zip(places.of_index(source), source.columns, strict=True):
             if number not in fixed:
                 parts.setdefault(number, part)
-    never_null = {column.id for column in table.columns if column.not_null}
+    never_null = {column.id for column in table.columns if column.never_stores_null}
     never_null |= {term.place for term in terms if not term.null}
     left, backwards, given = list(parts.items()), None, 0
     for key in keys:

@@ -191,7 +191,7 @@ def _event(before: bytes | None, after: bytes | None) -> str:
 
 
 class _Writer:
-    """Rows as JSON objects, the table's columns in order."""
+    """Rows as JSON objects, the table's stored columns in order."""
 
     def __init__(self, settings: Settings, table: Table) -> None:
         self._decode = row_codec(table).decode
@@ -200,7 +200,7 @@ class _Writer:
         self._columns = [
             (quote(column.name) + ":", positions[column.id], json_writer(column.type_oid))
             for column in table.columns
-            if not (column.dropped or column.hidden)
+            if not (column.dropped or column.hidden or column.virtual)
         ]
 
     def __call__(self, data: bytes | None) -> str | None:

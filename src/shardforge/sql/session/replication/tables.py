@@ -17,7 +17,7 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.session.replication import pgoutput
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.stored.expressions import bind_stored, columns_of
+from shardforge.sql.stored.expressions import bind_stored, bind_to_evaluate, columns_of
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import output_function, send_function
 
@@ -70,7 +70,9 @@ class SentTable:
         for action in self.actions:
             texts = [one.listed and one.listed.condition for one in by if action in one.publication.actions]
             if all(texts):
-                self._filters[action] = [compile_expression(bind_stored(shown, text), layout) for text in texts if text]
+                self._filters[action] = [
+                    compile_expression(bind_to_evaluate(shown, text), layout) for text in texts if text
+                ]
         described = tuple(
             pgoutput.Attribute(one.name, key, one.domain or one.type_oid, -1 if one.domain else one.typmod)
             for one, key in zip(columns, self._keys, strict=True)

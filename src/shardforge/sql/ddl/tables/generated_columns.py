@@ -1,0 +1,68 @@
+"""SET EXPRESSION and DROP EXPRESSION of a generated column.
+
+Source: PostgreSQL 18, src/backend/commands/tablecmds.c (ATExecSetExpression, ATExecDropExpression).
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.tables import bind_generated
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.backfill.by_rows import Evaluate, evaluator, verify_rules_of
+from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.replication.following import naming_column
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.alter_column_type import verify_keys_over
+
+
+def generator(ddl: Ddl, old: Table, column: Column) -> Evaluate:
+    """The function that computes a generated column from a row of `old`."""
+    value = bind_generated(column, old, expressions.environment(ddl))
+    return evaluator(ddl, old, expressions.of_domain(ddl, value, column.domain))
+
+
+async def set_expression(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET EXPRESSION. Stored values are computed again, and all constraints over the column are verified."""
+    column = build.existing_column(table, command["name"])
+    if column.generated is None:
+        raise QueryError(f'column "{column.name}" of relation "{table.name}" is not a generated column', "55000")
+    if column.virtual and naming_column(ddl, table, column):
+        raise _not_of_virtual(table, column, "SET", " in tables that are part of a publication")
+    column = replace(column, generated=expressions.generated(ddl, table, column, command["def"]))
+    new = build.replace_column(table, column)
+    if column.virtual:
+        new = replace(new, version=new.version + 1)
+        await ddl.put(new)
+    else:
+        new = await rewrite_columns(ddl, table, new, {column.id: generator(ddl, table, column)})
+    await verify_rules_of(ddl, new, column)
+    await verify_keys_over(ddl, new, column)
+    return new
+
+
+async def drop_expression(ddl: Ddl, table: Table, command: Node) -> Table:
+    """DROP EXPRESSION [IF EXISTS]: the stored values stay."""
+    column = build.existing_column(table, command["name"])
+    if column.virtual:
+        raise _not_of_virtual(table, column, "DROP")
+    if column.generated is None:
+        text = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
+        if not command.get("missing_ok"):
+            raise QueryError(text, "55000")
+        ddl.notice(text + ", skipping")
+        return table
+    table = replace(build.replace_column(table, replace(column, generated=None)), version=table.version + 1)
+    await ddl.put(table)
+    return table
+
+
+def _not_of_virtual(table: Table, column: Column, verb: str, where: str = "") -> QueryError:
+    return QueryError(
+        f"ALTER TABLE / {verb} EXPRESSION is not supported for virtual generated columns{where}",
+        "0A000",
+        detail=f'Column "{column.name}" of relation "{table.name}" is a virtual generated column.',
+    )

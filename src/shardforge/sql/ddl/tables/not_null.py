@@ -1,0 +1,294 @@
+"""NOT NULL as a constraint of the table: its name, NO INHERIT and NOT VALID.
+
+ALTER TABLE has several ways to name one. `by_column` turns each into a command about the column, because that is the
+same for all descendants, while their constraints may have other names.
+Source: PostgreSQL 18, src/backend/catalog/heap.c (AddRelationNotNullConstraints), src/backend/commands/tablecmds.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.inheritance import has_children
+from shardforge.sql.catalog.descriptors import Column, NotNull, Table
+from shardforge.sql.ddl.backfill.by_rows import verify_not_null
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.definition import NotNullDefinition, read_not_null
+from shardforge.sql.stored.not_nulls import (
+    NotNullConstraint,
+    free_name,
+    names_all_not_nulls,
+    not_null_named,
+    not_nulls,
+    parents_of,
+)
+
+VALIDATE: Final = "AT_ValidateNotNull"
+SET_INHERIT: Final = "AT_InheritNotNull"
+PASSED_DOWN: Final = frozenset({"AT_SetNotNull", "AT_DropNotNull", VALIDATE, SET_INHERIT})
+"""The commands that `by_column` gives. Each has the oid of the table that the statement names as its `origin`."""
+
+
+def by_column(ddl: Ddl, table: Table, command: Node, *, only: bool) -> Node:
+    """A command about a NOT NULL as one about its column; any other command as it is. Raises: 42P16, 42809."""
+    subtype = command["subtype"]
+    alone = only and (has_children(table) or bool(table.partitions))
+    if subtype == "AT_AddConstraint" and command["def"]["Constraint"]["contype"] == "CONSTR_NOTNULL":
+        wanted = read_not_null(command["def"]["Constraint"])
+        if only and has_children(table) and not wanted.no_inherit:
+            raise QueryError("constraint must be added to child tables too", "42P16")
+        return {"subtype": "AT_SetNotNull", "name": wanted.column, "origin": table.id, "wanted": wanted}
+    if subtype in PASSED_DOWN:
+        return {**command, "origin": table.id, "alone": only and has_children(table)}
+    if subtype not in ("AT_DropConstraint", "AT_ValidateConstraint", "AT_AlterConstraint"):
+        return command
+    altered = command["def"]["ATAlterConstraint"] if subtype == "AT_AlterConstraint" else None
+    found = not_null_named(ddl.catalog, table, command["name"] if altered is None else altered["conname"])
+    if found is None:
+        return command
+    made = {"name": found.column.name, "origin": table.id}
+    if altered is not None:
+        if not altered.get("alterInheritability") or altered.get("alterDeferrability"):
+            return command
+        return {**made, "subtype": SET_INHERIT, "no_inherit": bool(altered.get("noinherit")), "alone": alone}
+    if subtype == "AT_DropConstraint":
+        _check_not_inherited(table, found)
+        return {**made, "subtype": "AT_DropNotNull"}
+    if alone and not found.validated and not found.no_inherit:
+        raise QueryError("constraint must be validated on child tables too", "42P16")
+    return {**made, "subtype": VALIDATE}
+
+
+def goes_down(before: Table, command: Node) -> bool:
+    """Whether one of these commands concerns the descendants of a table, which was `before` until then."""
+    column = build.column_named(before, command["name"])
+    kept_to_itself = column is not None and column.not_null and not column.passes_not_null
+    return command["subtype"] == SET_INHERIT or not kept_to_itself
+
+
+# ---- new tables and columns ----------------------------------------------------------------------
+
+
+def with_not_nulls(ddl: Ddl, table: Table, written: Sequence[NotNullDefinition], parents: Sequence[Table]) -> Table:
+    """The table with the NOT NULLs of its new columns, which need no look at rows. Raises: 42601, 42710, 42804."""
+    names_all = names_all_not_nulls(ddl.catalog)
+    for name in dict.fromkeys(one.column for one in sorted(written, key=lambda one: one.name is None)):
+        same = [one for one in written if one.column == name]
+        if not names_all and all(one.of_column and not one.no_inherit for one in same):
+            continue
+        column, no_inherit = _column(table, name), same[0].no_inherit
+        needed = column.identity or _is_in_primary_key(table, column)
+        if any(one.no_inherit != no_inherit for one in same) or (no_inherit and needed):
+            raise QueryError(f'conflicting NO INHERIT declaration for not-null constraint on column "{name}"', "42601")
+        given = list(dict.fromkeys(one.name for one in same if one.name))
+        if len(given) > 1:
+            raise QueryError(f'conflicting not-null constraint names "{given[0]}" and "{given[1]}"', "42601")
+        if no_inherit and _inherited(ddl, parents, name):
+            message = f'cannot define not-null constraint with NO INHERIT on column "{name}"'
+            raise QueryError(message, "42804", detail="The column has an inherited not-null constraint.")
+        wanted = NotNullDefinition(name, given[0] if given else None, no_inherit=no_inherit)
+        table = _with(table, column, _new(table, column, wanted))
+    return with_names(ddl, table, parents)
+
+
+def with_names(ddl: Ddl, table: Table, parents: Sequence[Table] | None = None) -> Table:
+    """The table with the names of its NOT NULLs stored, if they have any, so that no later change gives them others."""
+    for one in not_nulls(ddl.catalog, table, parents) if names_all_not_nulls(ddl.catalog) else ():
+        if one.column.not_null_constraint is None:
+            table = _with(table, one.column, one.stored())
+    return table
+
+
+async def store_names(ddl: Ddl, table: Table) -> Table:
+    """Write `with_names` of a table that is locked."""
+    named = with_names(ddl, table)
+    return table if named is table else await _put(ddl, named)
+
+
+def as_partition(table: Table, partition: Table) -> Table:
+    """A table that is attached. The NOT NULLs that it shares with its table are no longer its own."""
+    for column in build.visible_columns(partition):
+        if column.not_null_constraint and build.existing_column(table, column.name).not_null:
+            partition = _with(partition, column, replace(column.not_null_constraint, local=False))
+    return partition
+
+
+def renamed(table: Table, old: str, name: str) -> Table:
+    """The table with another name for the NOT NULL that is called `old`, if there is one."""
+    for column in table.columns:
+        if column.not_null_constraint and column.not_null_constraint.name == old:
+            return _with(table, column, replace(column.not_null_constraint, name=name))
+    return table
+
+
+def _new(table: Table, column: Column, wanted: NotNullDefinition) -> NotNull:
+    if wanted.no_inherit:
+        _check_not_partitioned(table)
+    taken = table.constraint_names()
+    if wanted.name in taken:
+        raise build.duplicate_constraint(wanted.name, table.name)
+    return NotNull(wanted.name or free_name(table, column, taken), wanted.validated, wanted.no_inherit)
+
+
+# ---- ALTER TABLE ---------------------------------------------------------------------------------
+
+
+async def set_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET NOT NULL and ADD NOT NULL, verified over the rows unless NOT VALID. Raises: 23502, 55000."""
+    wanted: NotNullDefinition | None = command.get("wanted")
+    column = build.existing_column(table, command["name"]) if wanted is None else _column(table, command["name"])
+    if command.get("origin") != table.id:
+        return await _follow_parents(ddl, table, column)
+    own = _of(ddl, table, column)
+    if own is None:
+        if wanted is None and names_all_not_nulls(ddl.catalog):
+            wanted = NotNullDefinition(column.name, None, no_inherit=command["alone"])
+        return await _store(ddl, table, column, None if wanted is None else _new(table, column, wanted))
+    if wanted is not None:
+        _check_same(table, own, wanted)
+        return await _store(ddl, table, column, replace(own.stored(), local=True))
+    if own.no_inherit and not command["alone"]:
+        raise _other_inheritance(table, own, "0A000")
+    if column.not_null_constraint is None and not names_all_not_nulls(ddl.catalog):
+        return table
+    return await _store(ddl, table, column, replace(own.stored(), local=True, validated=True))
+
+
+def _check_same(table: Table, own: NotNullConstraint, wanted: NotNullDefinition) -> None:
+    """Raises: 55000 unless the NOT NULL that a column has can stand for one that is added."""
+    if own.no_inherit != wanted.no_inherit:
+        raise _other_inheritance(table, own, "55000")
+    if wanted.validated:
+        build.require_valid_not_null(table, own.column)
+    if wanted.name not in (None, own.name):
+        raise QueryError(
+            f'cannot create not-null constraint "{wanted.name}" on column "{wanted.column}" of table "{table.name}"',
+            "55000",
+            detail=f'A not-null constraint named "{own.name}" already exists for this column.',
+        )
+
+
+async def _follow_parents(ddl: Ddl, table: Table, column: Column) -> Table:
+    """Give a descendant's column the NOT NULL that its parents have now."""
+    above = _inherited(ddl, parents_of(ddl.catalog, table), column.name)
+    if not above:
+        return table
+    validated, own = any(one.validated for one in above), _of(ddl, table, column)
+    if own is not None:
+        if own.no_inherit:
+            raise _other_inheritance(table, own, "55000")
+        if own.validated or not validated:
+            return table
+        return await _store(ddl, table, column, replace(own.stored(), validated=True))
+    if all(one.column.not_null_constraint is None for one in above):
+        return await _store(ddl, table, column, None)
+    taken = table.constraint_names()
+    name = free_name(table, column, taken) if above[0].name in taken else above[0].name
+    return await _store(ddl, table, column, NotNull(name, validated, local=False))
+
+
+async def validate(ddl: Ddl, table: Table, command: Node) -> Table:
+    """VALIDATE CONSTRAINT of a NOT NULL. Raises: 23502."""
+    own = _of(ddl, table, build.existing_column(table, command["name"]))
+    if own is None or own.validated:
+        return table
+    return await _store(ddl, table, own.column, replace(own.stored(), validated=True))
+
+
+async def set_inherit(ddl: Ddl, table: Table, command: Node) -> Table:
+    """ALTER CONSTRAINT ... [NO] INHERIT. Children keep the NOT NULL that they have. Raises: 55000, 42P16."""
+    column, no_inherit = build.existing_column(table, command["name"]), command["no_inherit"]
+    own = _of(ddl, table, column)
+    if command["origin"] != table.id:
+        if no_inherit and own is not None:
+            return await _store(ddl, table, column, own.stored())
+        return await _follow_parents(ddl, table, column)
+    if own is None:
+        raise QueryError(f'column "{column.name}" of relation "{table.name}" has no not-null constraint', "42704")
+    if no_inherit:
+        _check_not_partitioned(table)
+        if own.parents:
+            raise QueryError(f'cannot alter inherited constraint "{own.name}" on relation "{table.name}"', "55000")
+    elif command["alone"] and own.no_inherit:
+        raise QueryError("constraint must be altered in child tables too", "42P16")
+    return await _store(ddl, table, column, replace(own.stored(), no_inherit=no_inherit))
+
+
+async def drop_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
+    """DROP NOT NULL. Raises: 42P16 for a primary key column, 42601 for an identity column."""
+    column = build.existing_column(table, command["name"])
+    own, stored = _of(ddl, table, column), column.not_null_constraint
+    if own is None:
+        return table
+    if stored is not None or names_all_not_nulls(ddl.catalog):  # up to 17, a child may differ from its parent
+        if command["origin"] == table.id:
+            _check_not_inherited(table, own)
+        elif own.parents or (stored is not None and stored.local):
+            return table
+    if column.identity:
+        raise QueryError(f'column "{column.name}" of relation "{table.name}" is an identity column', "42601")
+    if _is_in_primary_key(table, column):
+        raise QueryError(f'column "{column.name}" is in a primary key', "42P16")
+    if any(part.column_id == column.id for index in table.indexes if index.replica_identity for part in index.columns):
+        raise QueryError(f'column "{column.name}" is in index used as replica identity', "42P16")
+    comments = {name: text for name, text in table.constraint_comments.items() if name != own.name}
+    table = build.replace_column(table, replace(column, not_null=False, not_null_constraint=None))
+    return await _put(ddl, replace(table, constraint_comments=comments))
+
+
+async def _store(ddl: Ddl, table: Table, column: Column, constraint: NotNull | None) -> Table:
+    """Write a column's NOT NULL. The rows are verified if it is valid and was not so before."""
+    was = column.not_null_constraint
+    if (constraint is None or constraint.validated) and (not column.not_null or (was and not was.validated)):
+        await verify_not_null(ddl, table, column)
+    return await _put(ddl, _with(table, column, constraint))
+
+
+async def _put(ddl: Ddl, table: Table) -> Table:
+    table = replace(table, version=table.version + 1)
+    await ddl.put(table)
+    return table
+
+
+def _with(table: Table, column: Column, constraint: NotNull | None) -> Table:
+    return build.replace_column(table, replace(column, not_null=True, not_null_constraint=constraint))
+
+
+def _of(ddl: Ddl, table: Table, column: Column) -> NotNullConstraint | None:
+    return next((one for one in not_nulls(ddl.catalog, table) if one.column.id == column.id), None)
+
+
+def _inherited(ddl: Ddl, parents: Sequence[Table], column: str) -> list[NotNullConstraint]:
+    found = (one for parent in parents for one in not_nulls(ddl.catalog, parent))
+    return [one for one in found if one.column.name == column and not one.no_inherit]
+
+
+def _column(table: Table, name: str) -> Column:
+    if name in build.SYSTEM_COLUMNS:
+        raise QueryError(f'cannot add not-null constraint on system column "{name}"', "0A000")
+    return build.existing_column(table, name)
+
+
+def _is_in_primary_key(table: Table, column: Column) -> bool:
+    key = build.primary_key(table)
+    return key is not None and any(part.column_id == column.id for part in key.columns)
+
+
+def _check_not_partitioned(table: Table) -> None:
+    if table.partitioning is not None:
+        raise QueryError("not-null constraints on partitioned tables cannot be NO INHERIT", "0A000")
+
+
+def _check_not_inherited(table: Table, own: NotNullConstraint) -> None:
+    if own.parents:
+        raise QueryError(f'cannot drop inherited constraint "{own.name}" of relation "{table.name}"', "42P16")
+
+
+def _other_inheritance(table: Table, own: NotNullConstraint, sqlstate: str) -> QueryError:
+    message = f'cannot change NO INHERIT status of NOT NULL constraint "{own.name}" on relation "{table.name}"'
+    return QueryError(message, sqlstate)
