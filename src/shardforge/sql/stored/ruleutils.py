@@ -46,8 +46,8 @@ def format_type(oid: int, typmod: int = -1) -> str:
     return plain_format(oid, typmod)
 
 
-def _returned_type(oid: int, typmod: int, domain: int) -> str:
-    if domain % 2:
+def _type_or_domain(oid: int, typmod: int, domain: int) -> str:
+    if domain % 2:  # the array over a domain has the next oid
         return f"{STORED_DOMAIN}{domain - 1}_{type_by_oid(oid).element}[]"
     return f"{STORED_DOMAIN}{domain}_{oid}" if domain else format_type(oid, typmod)
 
@@ -122,12 +122,10 @@ class _Printer:
                 return self._call(e)
             case tree.FieldChecks() | tree.ArrayCast(element=tree.FieldChecks()):
                 return self.show(e.arg)
-            case tree.ArrayCast(element=tree.DomainCast() as element):
-                return self._domain(e.arg, f"{STORED_DOMAIN}{element.domain}_{element.type}[]")
+            case tree.DomainCast(domain=domain) | tree.ArrayCast(element=tree.DomainCast(domain=domain)):
+                return f"({self.show(e.arg)})::{_type_or_domain(e.type, -1, domain + isinstance(e, tree.ArrayCast))}"
             case tree.Relabel() | tree.IoCast() | tree.ArrayCast() | tree.LengthCoercion():
                 return self._cast(e)
-            case tree.DomainCast():
-                return self._domain(e.arg, f"{STORED_DOMAIN}{e.domain}_{e.type}")
             case tree.Placeholder():
                 return "VALUE"  # of a domain's rule: no other expression that is printed has one
             case tree.BoolOp():
@@ -169,7 +167,7 @@ class _Printer:
             case tree.RowCompare():
                 return f"(ROW({self._list(e.left)}) {e.op} ROW({self._list(e.right)}))"
             case _ if isinstance(e, JsonExpression):
-                return JsonSyntax(self.show, _returned_type).text(e)
+                return JsonSyntax(self.show, _type_or_domain).text(e)
             case _:
                 raise unsupported("this kind of expression in a stored definition")
 
@@ -223,9 +221,6 @@ class _Printer:
         if isinstance(arg, tree.Const) and arg.type == e.type and arg.typmod < 0:
             return f"{_quoted(arg.value, arg.type)}::{target}"
         return f"({self.show(arg)})::{target}"
-
-    def _domain(self, value: tree.Expression, name: str) -> str:
-        return f"({self.show(value)})::{name}"
 
     def _field(self, e: tree.FieldSelect) -> str:
         if not is_composite(e.arg.type):

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routine_parts import Uses
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
-from shardforge.sql.catalog.typenames import relations_named, routines_named, type_below
+from shardforge.sql.catalog.typenames import relations_named, routines_named, type_below, types_named
 from shardforge.sql.stored.definitions import columns_in
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
@@ -141,6 +141,8 @@ def _type_depends(ctx: VirtualContext) -> Iterator[Record]:
             yield _depends(TYPE, domain.id, TYPE, used, "n")
         for check in domain.checks:
             yield _depends(CONSTRAINT, check.oid, TYPE, domain.id, "a")
+            for used in sorted(filter(ctx.snapshot.type_by_id, types_named(check.expression) - {domain.id})):
+                yield _depends(CONSTRAINT, check.oid, TYPE, used, "n")
             yield from _calls(ctx, CONSTRAINT, check.oid, check.expression)
         yield from _calls(ctx, TYPE, domain.id, domain.default)
 

@@ -110,7 +110,7 @@ ALTER TABLE t ADD CHECK (json_array(SELECT 1) IS JSON)
 ---
 CREATE PUBLICATION documents FOR TABLE t WHERE (s IS JSON)
 ---
-CREATE DOMAIN named AS text CHECK (json_value(VALUE, '$.name' RETURNING positive) IS NOT NULL AND json_query(VALUE, '$.l' RETURNING positive[]) IS NULL)
+CREATE DOMAIN named AS text CHECK (json_value(VALUE, '$.name' RETURNING positive DEFAULT 1 ON EMPTY) IS NOT NULL AND json_query(VALUE, '$.l' RETURNING positive[]) IS NULL)
 ---
 SELECT '{"name": 1}'::named
 ---
@@ -135,3 +135,5 @@ CREATE RULE logged AS ON INSERT TO one DO INSERT INTO log VALUES (json_object('k
 INSERT INTO one VALUES (2)
 ---
 SELECT (TABLE log), (SELECT qual FROM pg_policies), (SELECT definition FROM pg_rules WHERE rulename = 'logged')
+---
+SELECT DISTINCT deptype FROM pg_depend JOIN pg_constraint c ON c.oid = objid WHERE conname = 'named_check' AND refobjid = 'positive'::regtype

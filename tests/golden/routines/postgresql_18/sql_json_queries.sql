@@ -157,3 +157,5 @@ SELECT '$.Date.decimal(+4, -2).TIME(3)'::jsonpath
 SELECT '$.decimal(1, 2, 3)'::jsonpath
 ---
 SELECT id FROM docs WHERE doc ? 'm' AND json_exists(doc, 'strict $.m' ERROR ON ERROR)
+---
+SELECT json_value('1', '$' DEFAULT 'x' COLLATE "C" ON ERROR)

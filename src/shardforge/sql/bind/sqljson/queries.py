@@ -85,6 +85,8 @@ def _behavior(scope: Scope, node: Node, field: str, function: str, target: Writt
         return JsonBehavior(words, Const(_CONSTANTS.get(words), oids.JSONB), True, target.oid)
     value, location = bind(scope, node[field]["expr"]), location_of(node[field]["expr"])
     _check_default(scope, value, location)
+    if isinstance(value, tree.Collated) and value.collation != "default" and not target.domain:
+        raise scope.shared.error("collation of DEFAULT expression conflicts with RETURNING clause", "42P21", location)
     is_item = value.type == oids.JSONB or (value.type == oids.BOOL and target.oid != oids.INT4)
     if (is_item or (isinstance(value, Const) and value.value is None)) and value.type != (target.domain or target.oid):
         return JsonBehavior(words, value, True, target.oid)
