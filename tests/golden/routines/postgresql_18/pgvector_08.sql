@@ -80,7 +80,7 @@ select indexdef from pg_indexes where tablename = 't' order by 1
 ---
 update t set h = h * '[-1,1,1]' where id in (2, 3)
 ---
-select h from t order by h
+select h from t order by h limit 3
 ---
 select h from t where h > '[-2.5,0,0]' order by h limit 2
 ---
@@ -105,6 +105,8 @@ select current_setting('hnsw.iterative_scan'), current_setting('hnsw.max_scan_tu
 select set_config('hnsw.iterative_scan', 'STRICT_ORDER', true), set_config('hnsw.scan_mem_multiplier', '2.50', true)
 ---
 set ivfflat.iterative_scan = strict_order
+---
+alter table t drop e
 ---
 drop extension vector cascade
 ---

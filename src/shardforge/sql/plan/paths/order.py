@@ -10,7 +10,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import IndexColumn
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.comparisons import EQUAL
-from shardforge.sql.plan.paths.terms import Places, Term
+from shardforge.sql.plan.paths.terms import Places, Term, keys_are_ordered
 
 
 def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequence[tree.SortKey]) -> tuple[Access, int]:
@@ -41,6 +41,8 @@ def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequenc
             reverse = part.descending != key.descending
             nulls_fit = (part.nulls_first != key.nulls_first) == reverse or number in never_null
             if place is None or place.number != number or not nulls_fit or backwards not in (None, reverse):
+                break
+            if not keys_are_ordered(place.type):
                 break
             fixed.add(number)
             backwards = reverse

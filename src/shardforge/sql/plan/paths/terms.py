@@ -45,7 +45,7 @@ from shardforge.sql.plan.paths.shapes import Edge, edge_limits
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_array, type_by_oid
-from shardforge.storedtypes import kind_of
+from shardforge.storedtypes import element_of, kind_of
 
 _ROW_STRATEGIES: Final = {"<": LESS_EQUAL, "<=": LESS_EQUAL, ">": GREATER_EQUAL, ">=": GREATER_EQUAL}
 
@@ -134,7 +134,7 @@ class Places:
         yield_point()
         known = self._terms.get(id(condition))
         if known is None:
-            known = self._terms[id(condition)] = condition, list(_terms(self, condition))
+            known = self._terms[id(condition)] = condition, [term for term in _terms(self, condition) if _bounds(term)]
         return known[1]
 
     def _of_parts(self, parts: Sequence[IndexColumn]) -> list[int]:
@@ -169,6 +169,17 @@ def column_terms(scan: tree.Scan, conditions: Sequence[Expression]) -> list[Term
     """The terms that compare a column with a value in every execution."""
     terms = terms_of(Places(scan), conditions)
     return [term for term in terms if term.place > 0 and not term.null and term.guard is None]
+
+
+def keys_are_ordered(type_oid: int) -> bool:
+    """Whether keys sort as the type's values do. The key of a vector is its bytes, which serve only for equality."""
+    return (element_of(type_oid) or type_oid) not in (oids.VECTOR, oids.HALFVEC)
+
+
+def _bounds(term: Term) -> bool:
+    if term.strategy == EQUAL:
+        return True
+    return keys_are_ordered(term.value.type) and all(keys_are_ordered(value.type) for _, value in term.more)
 
 
 def _terms(places: Places, condition: Expression) -> Iterator[Term]:
