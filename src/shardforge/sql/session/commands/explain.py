@@ -23,24 +23,33 @@ from shardforge.sql.types.oids import TEXT
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
 Node = dict[str, Any]
-_FLAGS = {"analyze", "costs"} | ignored_options("EXPLAIN")
+_KNOWN = {"analyze", "costs", "format"} | ignored_options("EXPLAIN")
+_WORDS = {"format": ("text", *FORMATS), "serialize": ("text", "binary", "none", "off")}
+"""The values of the options that are no switches."""
 
 
 def _options(node: Node) -> dict[str, Any]:
-    options: dict[str, Any] = {"format": "text"}
+    options: dict[str, Any] = {"format": "text", "serialize": "none"}
     for item in node.get("options", []):
         name, argument = item["DefElem"]["defname"], item["DefElem"].get("arg")
-        if name != "format" and name not in _FLAGS:
+        if name not in _KNOWN:
             raise QueryError(f'unrecognized EXPLAIN option "{name}"', "42601")
-        options[name] = option_text(argument).lower() if name == "format" else flag(name, argument)
+        options[name] = _word(name, argument) if name in _WORDS else flag(name, argument)
+    if options["serialize"] in ("text", "binary") and not options.get("analyze"):
+        raise QueryError("EXPLAIN option SERIALIZE requires ANALYZE", "22023")
     return options
+
+
+def _word(name: str, argument: Node | None) -> str:
+    word = "text" if name == "serialize" and argument is None else option_text(argument).lower()
+    if word not in _WORDS[name]:
+        raise QueryError(f'unrecognized value for EXPLAIN option "{name}": "{word}"', "22023")
+    return word
 
 
 def columns_of(node: Node) -> tuple[OutputColumn, ...]:
     """The one column of the answer. Raises: 22023, 42601 for options that there are not."""
     form = _options(node)["format"]
-    if form != "text" and form not in FORMATS:
-        raise QueryError(f'unrecognized value for EXPLAIN option "format": "{form}"', "22023")
     oid = TEXT if form == "text" else FORMATS[form][0]
     return (OutputColumn(ColumnId(-1), "QUERY PLAN", oid),)
 
