@@ -34,11 +34,11 @@ class Printed:
 
     __slots__ = ("_arguments", "_function")
 
-    def __init__(self, function: Callable[..., str], *arguments: object) -> None:
+    def __init__(self, function: Callable[..., object], *arguments: object) -> None:
         self._function = function
         self._arguments = arguments
 
-    def text(self, ctx: VirtualContext) -> str:
+    def text(self, ctx: VirtualContext) -> object:
         """The result of the function, which takes the reader and then the arguments."""
         return self._function(Reader(ctx.snapshot, ctx.search_path, ctx.settings), *self._arguments)
 

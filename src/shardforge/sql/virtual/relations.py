@@ -14,6 +14,7 @@ from shardforge.sql.bind.query.from_clause import bind_view
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.collations import collatable, collation_oid
 from shardforge.sql.catalog.descriptors import (
+    FIRST_USER_OID,
     Column,
     CompositeType,
     Index,
@@ -32,9 +33,12 @@ from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS, CatalogSna
 from shardforge.sql.stored.chosen_names import column_labels
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
-from shardforge.sql.types.registry import find_type
+from shardforge.sql.stored.shown import Reader
+from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.registry import find_type, input_function, output_function
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, lines_of, rows_of
+from shardforge.sql.virtual.kept_rows import Printed
 
 CLASS: Final = 1259
 LARGE_OBJECT: Final = 2613
@@ -308,6 +312,15 @@ def _table_kind(table: Table) -> str:
     return "p" if table.partitioning else "r" if table.query is None else "m"
 
 
+def _missing_value(type_oid: int, stored: str) -> Array | Printed:
+    """The stored text of an enum is not its label, which may be renamed."""
+    return Array((stored,)) if type_oid < FIRST_USER_OID else Printed(_with_labels, type_oid, stored)
+
+
+def _with_labels(reader: Reader, type_oid: int, stored: str) -> Array:
+    return Array((output_function(type_oid, reader.settings)(input_function(type_oid, STORED_TEXT)(stored)),))
+
+
 def _column(snapshot: CatalogSnapshot, relation: Table | View | CompositeType, column: Column) -> Record:
     if column.dropped:
         return _attribute(relation.id, column.id, column.name, 0, attisdropped=True, attlen=0, attalign="i")
@@ -336,6 +349,7 @@ def _column(snapshot: CatalogSnapshot, relation: Table | View | CompositeType, c
         attidentity=column.identity,
         attgenerated="" if column.generated is None else "v" if column.virtual and is_18 else "s",
         atthasmissing=column.missing is not None,
+        attmissingval=None if column.missing is None else _missing_value(column.type_oid, column.missing),
         attndims=1 if is_array and (not column.domain or column.domain % 2) else 0,
         **fields,
     )

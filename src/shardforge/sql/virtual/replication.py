@@ -101,6 +101,13 @@ def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
             }
 
 
+@rows_of("pg_stat_replication_slots")
+def pg_stat_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each slot. Nothing is spilled or streamed before its commit, and the totals are not counted."""
+    never = {f"{what}_{unit}": 0 for what in ("spill", "stream") for unit in ("txns", "count", "bytes")}
+    return ({"slot_name": slot["slot_name"], **never} for slot in pg_replication_slots(ctx))
+
+
 @rows_of("pg_stat_replication")
 def pg_stat_replication(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each session that sends changes."""

@@ -6,9 +6,11 @@ import operator
 from decimal import ROUND_HALF_UP, Decimal
 
 from shardforge.errors import QueryError
+from shardforge.sql import pgdata
 from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US, EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.positions import snapshot_parts
+from shardforge.sql.types.values import Record
 
 for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
     implements(f"pg_lsn_{_name}")(getattr(operator, _name))
@@ -22,6 +24,15 @@ implements("pg_lsn_mi", "pg_wal_lsn_diff")(lambda one, other: Decimal(one - othe
 def current_position(context: EvalContext) -> int:
     """A position behind every commit so far. Positions are the timestamps of commits."""
     return int(context.session.unique_us()) + UNIX_EPOCH_TO_2000_US
+
+
+@implements("pg_control_checkpoint", context=True)
+def last_checkpoint(context: EvalContext) -> Record:
+    """The present, because no log of the whole cluster is ever replayed. The fields on PostgreSQL's files are NULL."""
+    (proc,), position = pgdata.procs_named("pg_control_checkpoint"), current_position(context)
+    known = {"checkpoint_lsn": position, "redo_lsn": position, "checkpoint_time": context.statement_us}
+    known |= {"timeline_id": 1, "prev_timeline_id": 1}
+    return Record(tuple(map(known.get, proc.proargnames)), proc.proallargtypes)
 
 
 implements("pg_last_wal_receive_lsn", "pg_last_wal_replay_lsn")(lambda: None)  # no node replays another server's log

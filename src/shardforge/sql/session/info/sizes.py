@@ -86,8 +86,12 @@ class Sizes:
         return wait_here(amount_in(self._coordinator, [(start, prefix_end(start))])).bytes
 
     def _index(self, table: Table, index: Index) -> int:
-        """In whole blocks, since whoever divides the size by that of a block takes 0 for an empty table."""
-        return -(-self._entries(table, index).bytes // BLOCK_BYTES) * BLOCK_BYTES
+        """In whole blocks, since whoever divides the size by that of a block takes 0 for an empty table.
+
+        A sample may miss all rows of a table that lie between those of others, so such a table has a block at least.
+        """
+        least = 1 if table.sharding.kind == "colocated" else 0
+        return max(-(-self._entries(table, index).bytes // BLOCK_BYTES), least) * BLOCK_BYTES
 
     def _entries(self, table: Table, index: Index) -> Amount:
         space = IndexSpace(table, index)

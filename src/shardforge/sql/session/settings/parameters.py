@@ -21,6 +21,7 @@ from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.passwords import ITERATIONS
 from shardforge.sql.catalog.replication.slots import SLOTS_MAX
+from shardforge.sql.catalog.statistics import BLOCK_BYTES
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING, VERSIONS, only_for_databases
 from shardforge.sql.plan import SWITCHES
@@ -238,6 +239,7 @@ _TABLE = [
     Parameter("application_name", "", _any, reported=True),
     Parameter("array_nulls", "on", _one_of("on")),
     Parameter("backslash_quote", "safe_encoding", _one_of("safe_encoding")),
+    Parameter("block_size", str(BLOCK_BYTES), _any, read_only=True),
     Parameter("bytea_output", "hex", _one_of("hex", "escape")),
     Parameter("check_function_bodies", "on", switch),
     Parameter("client_encoding", "UTF8", _encoding, reported=True),
