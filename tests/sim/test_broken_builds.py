@@ -24,7 +24,9 @@ from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.journal import Journal
 from shardforge.sql.execute.fastpath import at_once
-from shardforge.sql.session.replication.sender import Sender
+from shardforge.sql.session.replication.decoder import Decoder
+from shardforge.sql.session.replication.functions import ReplicationFunctions
+from shardforge.sql.session.replication.slots import SessionSlots
 from shardforge.sql.session.subscriptions.applier import Applier
 from shardforge.sql.session.transaction import commit_key
 from shardforge.txn.transaction import Transaction
@@ -130,11 +132,19 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "a slot that forgets its count of rows": (
         {"workload": "slot", "minutes": 0.05, "by": "a replay of the transaction"},
-        mutated(Sender._store, "confirmed, kept, numbering,", "confirmed, kept, None,"),
+        mutated(SessionSlots.confirm, "numbering=numbering", "numbering=None"),
     ),
     "a journal that lacks deletes": (
         {"workload": "slot", "minutes": 0.02, "by": "has the events"},
         patch.object(Journal, "delete", lambda *_: None),
+    ),
+    "changes that overtake a message": (
+        {"workload": "slot", "minutes": 0.02, "by": "has the events"},
+        mutated(ReplicationFunctions.emit, "has_emitted = True", "has_emitted = False"),
+    ),
+    "a message that is sent only with a transaction": (
+        {"workload": "slot", "minutes": 0.02, "by": "the message at"},
+        mutated(Decoder._commit, "elif alone is not None", "elif False"),
     ),
     "a slot that keeps no versions": (
         {"workload": "slot", "faults": ("slow-disk",), "by": "too old"},

@@ -89,6 +89,8 @@ class Transaction:
         """The read timestamp; 0 until the next read draws one."""
         self.has_read = False
         """Whether it has ever drawn one."""
+        self.has_emitted = False
+        """Whether it has written a message for slots, so that they have to get its further changes in order."""
         self.keeps_snapshot = False
         """Whether, within `as_of_now`, it will go back to a snapshot for all its statements."""
         self.built: tuple[Callable[[bytes], bool], ...] = ()

@@ -2,7 +2,7 @@
 
 Each transfer also adds a row to a table without a key, so a transfer that arrives twice or never shows at the end.
 A third table is emptied and filled again in one transaction. Whoever follows must see the sum of all accounts.
-The reader of the slot also gets an outbox, whose rows never outlive their transactions.
+The reader of the slot also gets an outbox, whose rows never outlive their transactions, and messages.
 """
 
 from __future__ import annotations
@@ -100,6 +100,10 @@ def _transfer_of(event: tuple[str, int]) -> int:
     return abs(event[1])
 
 
+def _has_messages(transfer: int) -> bool:
+    return transfer % 2 == 0
+
+
 class SlotReader(_Published):
     """A consumer that comes to any node, reads for a moment, confirms some of it, and leaves without a word.
 
@@ -120,6 +124,10 @@ class SlotReader(_Published):
         """The position and the message of the row at each commit and offset."""
         self._announced: set[int] = set()
         """The transfers whose events have to come: they were made at a version that has the journal."""
+        self._emitted: dict[int, int] = {}
+        """The transfer of each message outside a transaction, by the position that its writer was told."""
+        self._heard: dict[int, int] = {}
+        """The same, as the consumer has got them."""
 
     async def prepare(self, session: Session) -> None:
         """The bank, and the slot."""
@@ -134,6 +142,10 @@ class SlotReader(_Published):
         if name % 3 == 0 and session.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
             self._announced.add(name)
             await session.execute(f"INSERT INTO sent_events VALUES ({name})")
+            if _has_messages(name):
+                await session.execute(f"SELECT pg_logical_emit_message(true, 'sent', '{name}')")
+                [(position,)] = await rows_of(session, f"SELECT pg_logical_emit_message(false, 'sent', '{name}')")
+                self._emitted[position] = name
             await session.execute(f"UPDATE sent_events SET name = -name WHERE name = {name}")
             await session.execute(f"DELETE FROM sent_events WHERE name = {-name}")
 
@@ -160,7 +172,7 @@ class SlotReader(_Published):
                 self.wrong.append(f"the consumer was told {error}")
 
     async def _stream(self, upstream: Upstream, asked: int, rows_max: float, end: float) -> None:
-        options = "proto_version '1', publication_names 'sent,events'"
+        options = "proto_version '1', publication_names 'sent,events', messages 'true'"
         await upstream.rows(f"START_REPLICATION SLOT reader LOGICAL {pgoutput.lsn_text(asked)} ({options})")
         held: list[bytes] = []
         commit = 0
@@ -176,6 +188,8 @@ class SlotReader(_Published):
                         self.wrong.append(f"the transaction at {commit} has come, though {asked} was asked for")
                 elif kind == pgoutput.COMMIT:
                     self._commit(pgoutput.read_commit(message)[0], held)
+                elif kind == pgoutput.MESSAGE and not pgoutput.read_emitted(message)[0]:
+                    self._hear(message)
                 elif kind is not None:
                     self._place(message, commit, len(held))
                     held.append(message)
@@ -184,6 +198,14 @@ class SlotReader(_Published):
             confirmed = max(self._position, self._last_row + 1)
             upstream.send(pgoutput.status(confirmed, confirmed, 0, answer=False))
             await asyncio.sleep(0.02)  # it is slower than the sender
+
+    def _hear(self, message: bytes) -> None:
+        _, position, _, content = pgoutput.read_emitted(message)
+        if position > self._position:  # so one that comes out of order is missed
+            self._position, self._heard[position] = position, int(content)
+
+    def _missed(self) -> list[str]:
+        return [f"the message at {at} is missing" for at, name in self._emitted.items() if self._heard.get(at) != name]
 
     def _place(self, message: bytes, commit: int, offset: int) -> None:
         position = pgoutput.read_data_header(message)[0]
@@ -203,6 +225,9 @@ class SlotReader(_Published):
             if message[pgoutput.DATA_HEADER] == pgoutput.TRUNCATE:
                 self._copy["sent_rounds"].clear()
                 continue
+            if message[pgoutput.DATA_HEADER] == pgoutput.MESSAGE:
+                events.append(("M", int(pgoutput.read_emitted(message)[3])))
+                continue
             change = pgoutput.read_change(message)
             table, row = self._tables[change.relation], tuple(int(str(one)) for one in change.new or change.old or ())
             if table == "sent_events":
@@ -211,7 +236,7 @@ class SlotReader(_Published):
             self._copy[table][row] += 1
             self._balances |= {row[0]: row[1]} if change.kind == pgoutput.UPDATE else {}
             if table == "sent_moves" and row[0] in self._announced:
-                wanted += [("I", row[0]), ("U", -row[0]), ("D", -row[0])]
+                wanted += [("I", row[0]), *[("M", row[0])] * _has_messages(row[0]), ("U", -row[0]), ("D", -row[0])]
         self._copy["sent_accounts"] = Counter(self._balances.items())
         if sorted(events, key=_transfer_of) != sorted(wanted, key=_transfer_of):
             self.wrong.append(f"the transaction at {position} has the events {events} for {wanted}")
@@ -223,11 +248,12 @@ class SlotReader(_Published):
         """The consumer comes to have what the tables have."""
         source, end = await _state(session), _now() + CATCH_UP_SECONDS
         self._copy["sent_accounts"] = Counter(self._balances.items())
-        while self._copy != source and _now() < end:
+        while (self._copy != source or self._missed()) and _now() < end:
             before = self._position
             await self._read(before, math.inf, 2, session)
             if self._position > before:  # where statements are often interrupted, a long backlog takes its time
                 end = _now() + CATCH_UP_SECONDS
+        self.wrong += self._missed()
         return self._verdict(session, source, self._copy)
 
 

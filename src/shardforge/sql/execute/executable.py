@@ -49,10 +49,10 @@ from shardforge.sql.plan.stored_rows import with_stored_rows
 from shardforge.storage.rows.packing import unpacked
 from shardforge.txn.bulk.loaded import Source
 
-_ATTEMPT: Final = "\0attempt"
+ATTEMPT: Final = "\0attempt"
 """The name of the savepoint before a statement that may begin again. No statement can write it."""
 
-__all__ = ["Executable", "Rows", "compile_plan"]
+__all__ = ["ATTEMPT", "Executable", "Rows", "compile_plan"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,11 +117,11 @@ class Executable:
         """Run a statement that may have to begin again, to its end. `begun`: the BEGUN of its former plan."""
         if self._precautions.undoes:
             savepoints = context.session.savepoints
-            savepoints.begin(_ATTEMPT)
+            savepoints.begin(ATTEMPT)
             try:
                 run, result = await self._attempts(context, params, wanted, planning, begun)
             finally:
-                savepoints.release(_ATTEMPT)
+                savepoints.release(ATTEMPT)
         else:
             run, result = await self._attempts(context, params, wanted, planning, begun)
         if run is not None and (run.after or self._precautions.hides):
@@ -160,7 +160,7 @@ class Executable:
                 except Restart:
                     run.transaction.begin_statement()
                     if precautions.undoes:
-                        context.session.savepoints.undo_keeping_locks(_ATTEMPT)
+                        context.session.savepoints.undo_keeping_locks(ATTEMPT)
                     else:
                         begun = run.memo.get(BEGUN)
                     if choices is not None:

@@ -46,6 +46,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.plan_cache.shared_plans import prepare_sent, prepare_shared, prepare_unshared, record
 from shardforge.sql.session.process import NO_ORIGIN, Origin
 from shardforge.sql.session.repetition import repeated
+from shardforge.sql.session.replication.functions import ReplicationFunctions
 from shardforge.sql.session.replication.slots import SessionSlots
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
@@ -95,6 +96,7 @@ class Session(SessionState):
         self.large_objects = LargeObjects(self)
         self.savepoints = Savepoints(self, self.advisory, self.large_objects)
         self.slots = SessionSlots(self)
+        self.replication_functions = ReplicationFunctions(self, self.slots, self.savepoints)
         self.timer = TransactionTimer(self)
         instance.add(self)
 

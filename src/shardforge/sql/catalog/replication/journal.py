@@ -2,10 +2,11 @@
 
 A *step* is a change of a row that the transaction has written before, or an update of a row's key or unique values.
 So the versions tell at most the first change of each key, and the steps tell all later ones, in their order.
+The journal also has the messages of pg_logical_emit_message. Every change behind one is a *late* step.
 
-    h <bucket> ffffffff <database> <transaction:8> <batch:8> <number:4> <is last:1> <piece of a step>
+    h <bucket> ffffffff <database> <transaction:8> <batch:8> <number:4> <is last:1> <piece of an entry>
 
-A step is stored in the *keys* of deletions. These commit and roll back with the rows, and reach a feed as hints. No
+An entry is stored in the *keys* of deletions. These commit and roll back with the rows, and reach a feed as hints. No
 reader of rows sees them, and they are collected as any other deletion is when no slot needs them.
 """
 
@@ -14,7 +15,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -37,7 +38,7 @@ class Part(IntEnum):
     ARRIVES = 2
 
 
-class Step(msgspec.Struct, frozen=True, array_like=True):
+class Step(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """An insert, an update or a delete, with the rows as they are stored."""
 
     storage: int
@@ -47,13 +48,25 @@ class Step(msgspec.Struct, frozen=True, array_like=True):
     rewrites: bool
     """Whether the transaction has written the old row itself."""
     part: Part = Part.WHOLE
+    late: bool = False
+    """Whether the transaction has emitted a message before."""
 
 
-_decode: Final = msgspec.msgpack.Decoder(Step).decode
+class Message(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """A call of pg_logical_emit_message. One that is not transactional is committed alone."""
+
+    prefix: str
+    content: bytes
+    transactional: bool
+
+
+Entry: TypeAlias = Step | Message
+
+_decode: Final = msgspec.msgpack.Decoder(Entry).decode
 
 
 def spans(database: int) -> list[tuple[bytes, bytes]]:
-    """Where the steps of a database are."""
+    """Where the entries of a database are."""
     prefixes = [journal_prefix(bucket, database) for bucket in range(BUCKETS)]
     return [(prefix, prefix_end(prefix)) for prefix in prefixes]
 
@@ -63,29 +76,29 @@ def is_piece(database: int, key: bytes) -> bool:
     return key[:1] == b"h" and key[3:_PREFIX_BYTES] == journal_prefix(0, database)[3:]
 
 
-def keys_of(database: int, txn: TxnId, batch: int, steps: Iterable[Step]) -> Iterator[bytes]:
-    """The keys of some steps. They sort in the order of the steps, and behind those of the earlier batches."""
+def keys_of(database: int, txn: TxnId, batch: int, entries: Iterable[Entry]) -> Iterator[bytes]:
+    """The keys of some entries. They sort in the order of the entries, and behind those of the earlier batches."""
     prefix, number = journal_prefix(txn % BUCKETS, database), 0
-    for step in steps:
-        data = msgspec.msgpack.encode(step)
+    for entry in entries:
+        data = msgspec.msgpack.encode(entry)
         for at in range(0, len(data), PIECE_BYTES):
             end = at + PIECE_BYTES
             yield prefix + _PLACE.pack(txn, batch, number, end >= len(data)) + data[at:end]
             number += 1
 
 
-class StepReader:
-    """Puts steps together again."""
+class EntryReader:
+    """Puts entries together again."""
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
 
-    def read(self, keys: Iterable[bytes]) -> list[Step]:
-        """The steps that the next keys complete."""
-        steps: list[Step] = []
+    def read(self, keys: Iterable[bytes]) -> list[Entry]:
+        """The entries that the next keys complete."""
+        entries: list[Entry] = []
         for key in keys:
             self._pieces.append(key[_PIECE_AT:])
             if key[_PIECE_AT - 1]:
-                steps.append(_decode(sliced.joined(self._pieces)))
+                entries.append(_decode(sliced.joined(self._pieces)))
                 self._pieces = []
-        return steps
+        return entries

@@ -14,6 +14,8 @@ from collections import deque
 from itertools import islice
 from typing import Final
 
+from msgspec.structs import replace
+
 from shardforge.ids import Timestamp
 from shardforge.sql.catalog.replication.slots import Numbering, Slot
 
@@ -40,6 +42,18 @@ def restart_position(slot: Slot) -> int:
     return 1 if slot.spare_until > slot.kept else min(slot.confirmed, lowest_row(slot.kept, _numbering(slot)))
 
 
+def advanced(slot: Slot, position: Timestamp) -> Slot:
+    """The slot when it has passed over all up to a position, without decoding that.
+
+    A count that begins anew has no room at first. So it goes on from that of a peek which has come as far.
+    """
+    slot, peeked = replace(slot, confirmed=max(slot.confirmed, position)), slot.peeked
+    if position <= slot.kept:
+        return slot
+    numbering = Numbering(position, peeked.next_row) if peeked is not None and peeked.commit >= position else None
+    return replace(slot, kept=position, numbering=numbering, peeked=None)
+
+
 class Positions:
     """The count of one stream, from where its slot's versions are kept."""
 
@@ -49,6 +63,11 @@ class Positions:
         self.spare_until = slot.spare_until
         self._restarts: deque[tuple[Timestamp, Numbering]] = deque()
         """For each unconfirmed transaction: the last timestamp before it, and the count there."""
+
+    @property
+    def numbering(self) -> Numbering:
+        """The count behind the last transaction."""
+        return self._last
 
     @property
     def last_commit(self) -> Timestamp:

@@ -10,9 +10,10 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.replication.journal import Part, Step, keys_of
+from shardforge.sql.catalog.replication.journal import Entry, Part, Step, keys_of
 from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
+from shardforge.txn.coordinator import Transaction
 from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
@@ -49,6 +50,19 @@ def _in_order(updates: Sequence[_Exchange]) -> Iterator[tuple[int, Part]]:
                 path.append(holder)
 
 
+def is_step(transaction: Transaction, key: bytes) -> bool:
+    """Whether any change of a published row is a step, whichever values it concerns."""
+    return transaction.has_emitted or transaction.has_changed(key)
+
+
+def write_entries(transaction: Transaction, database: int, entries: Sequence[Entry]) -> None:
+    """Add entries to a transaction's journal."""
+    keys = keys_of(database, transaction.id, transaction.writes.changes, entries)
+    while some := list(islice(keys, ROWS)):
+        transaction.put_all([(key, None) for key in some])
+        yield_point()
+
+
 class Journal:
     """The steps of one table."""
 
@@ -58,14 +72,15 @@ class Journal:
         self._storage = storage_number(writer.table)
 
     def insert(self, keys: Sequence[bytes], values: Iterable[bytes], run: Run) -> None:
-        """New rows as they are stored. Those that take the key of a deleted one are steps."""
-        if any(map(run.transaction.has_changed, keys)):
-            again = (value for key, value in zip(keys, values, strict=True) if run.transaction.has_changed(key))
-            self._write([Step(self._storage, None, value, rewrites=False) for value in again], run)
+        """New rows as they are stored."""
+        late = run.transaction.has_emitted
+        if late or any(map(run.transaction.has_changed, keys)):
+            noted = (value for key, value in zip(keys, values, strict=True) if is_step(run.transaction, key))
+            self._write([Step(self._storage, None, value, rewrites=False, late=late) for value in noted], run)
 
     def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """Rows that go."""
-        self._write([self._step(change, run) for change in changes if run.transaction.has_changed(change.key)], run)
+        self._write([self._step(change, run) for change in changes if is_step(run.transaction, change.key)], run)
 
     async def update(self, changes: Sequence[Changed], indexes: Sequence[IndexWriter], run: Run) -> None:
         """All rows that a statement replaces at once. `indexes`: those whose entries may change."""
@@ -74,7 +89,7 @@ class Journal:
         exchanges: list[_Exchange] = Pile()
         for change in each(changes):
             had, has = (self._unique_keys(row or (), unique, run) for row in (change.old, change.new))
-            if had != has or run.transaction.has_changed(change.key):
+            if had != has or is_step(run.transaction, change.key):
                 noted.append(change)
                 exchanges.append(_Exchange([k for k in had if k not in has], [k for k in has if k not in had]))
         ordered: list[tuple[int, Part]] = Pile(_in_order(exchanges))
@@ -88,12 +103,8 @@ class Journal:
 
     def _step(self, change: Changed, run: Run, part: Part = Part.WHOLE) -> Step:
         old, new = (None if row is None else self._writer.encode(row) for row in (change.old, change.new))
-        return Step(self._storage, old, new, run.transaction.has_changed(change.key), part)
+        return Step(self._storage, old, new, run.transaction.has_changed(change.key), part, run.transaction.has_emitted)
 
     def _write(self, steps: Sequence[Step], run: Run) -> None:
-        transaction = run.transaction
         if steps and run.exec.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
-            keys = keys_of(self._database, transaction.id, transaction.writes.changes, steps)
-            while some := list(islice(keys, ROWS)):
-                transaction.put_all([(key, None) for key in some])
-                yield_point()
+            write_entries(run.transaction, self._database, steps)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import ExecContext, Row
+from shardforge.sql.execute.dml.journal import is_step
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.parameters import Parameters
@@ -138,7 +139,7 @@ class _ByKey(OneRow):
         key = self._access.key((), ctx)
         if key is None:
             return []
-        if self._published and transaction.has_changed(key):
+        if self._published and is_step(transaction, key):
             return None
         value: bytes | None = None
         wanted = True
@@ -300,7 +301,7 @@ class InsertOne(OneRow):
         values = [*source, *[default((), ctx) for default in self._defaults]]
         row = self._completed(tuple(self._pick((*values, None, number))), ctx)
         key = self._row_key(row)
-        if (self._published and transaction.has_changed(key)) or (number is None and not _claims(transaction, key)):
+        if (self._published and is_step(transaction, key)) or (number is None and not _claims(transaction, key)):
             return None
         writes = self._entries(transaction, key, None, row, ctx)
         if writes is None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
-from shardforge.scheduler.yielding import wait_here
+from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import each, wait_here
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
-from shardforge.sql.types.values import Record
+from shardforge.sql.types.values import Array, Record
 
 _NAME_AND_POSITION = oids.NAME, oids.PG_LSN
 
@@ -32,6 +36,49 @@ def drop_slot(context: EvalContext, name: str) -> str:
 def advance_slot(context: EvalContext, name: str, position: int) -> Record:
     """Move a slot on, at most to the present."""
     return Record((name, wait_here(context.session.slots.advance(name, position))), _NAME_AND_POSITION)
+
+
+def _changes(
+    context: EvalContext,
+    name: str | None,
+    last: int | None,
+    enough: int | None,
+    options: Array | None,
+    *,
+    consumes: bool,
+) -> Iterator[tuple[int, int, bytes]]:
+    if name is None or options is None:
+        raise QueryError(f"{'slot name' if name is None else 'options array'} must not be null", "22004")
+    functions = context.session.replication_functions
+    yield from wait_here(functions.changes(name, last, enough, _named(options), consumes=consumes))
+
+
+def _named(options: Array) -> dict[str, str]:
+    """Names and values in turn, as a mapping. Raises: 0A000 and 42601, as PostgreSQL does."""
+    if len(options.dims) > 1:
+        raise QueryError("array must be one-dimensional", "0A000")
+    if None in each(options.elements):
+        raise QueryError("array must not contain nulls", "0A000")
+    if len(options.elements) % 2:
+        raise QueryError("array must have even number of elements", "0A000")
+    words = iter(each(options.elements))
+    named = dict(zip(words, words, strict=True))
+    if 2 * len(named) < len(options.elements):
+        raise QueryError("conflicting or redundant options", "42601")
+    return named
+
+
+implements("pg_logical_slot_peek_binary_changes", context=True)(partial(_changes, consumes=False))
+implements("pg_logical_slot_get_binary_changes", context=True)(partial(_changes, consumes=True))
+
+
+@implements(*(f"pg_logical_emit_message_{kind}" for kind in ("text", "bytea", "text_17", "bytea_17")), context=True)
+def emit_message(
+    context: EvalContext, transactional: bool, prefix: str, content: str | bytes, flush: bool = False
+) -> int:
+    """Write a message for the database's slots. It is as durable as a commit, so `flush` changes nothing."""
+    data = sliced.encoded(content) if isinstance(content, str) else content
+    return int(wait_here(context.session.replication_functions.emit(prefix, data, transactional=transactional)))
 
 
 @implements("pg_export_snapshot", context=True)

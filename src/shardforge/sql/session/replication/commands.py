@@ -13,10 +13,10 @@ from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.ids import Timestamp
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.passwords import login_key
-from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.session.commands.dispatch import check_failed_block, text_columns
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.replication.decoder import Decoder
+from shardforge.sql.session.replication.options import TEXT_MAX, is_on, options_of
 from shardforge.sql.session.replication.pgoutput import lsn_of, lsn_text
 from shardforge.sql.session.replication.sender import Sender
 from shardforge.sql.session.subscriptions import pauses
@@ -33,17 +33,6 @@ _COMMAND: Final = re.compile(
 _TOKEN: Final = re.compile(r"""'(?:[^']|'')*+'|"(?:[^"]|"")*+"|[\w/$]++|\S""")
 _POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
 _OLD_OPTIONS: Final = {"EXPORT_SNAPSHOT": "export", "NOEXPORT_SNAPSHOT": "nothing", "USE_SNAPSHOT": "use"}
-_STREAM_OPTIONS: Final = (
-    "proto_version",
-    "publication_names",
-    "binary",
-    "messages",
-    "streaming",
-    "two_phase",
-    "origin",
-)
-_VERSION_MAX: Final = 4
-_TEXT_MAX: Final = 100_000
 _IDENTITY: Final = tuple(
     OutputColumn(ColumnId(-1 - place), name, oids.INT4 if name == "timeline" else oids.TEXT)
     for place, name in enumerate(("systemid", "timeline", "xlogpos", "dbname"))
@@ -60,7 +49,7 @@ class _Words:
     """The tokens of a command that are still to be read."""
 
     def __init__(self, text: str) -> None:
-        if len(text) > _TEXT_MAX:
+        if len(text) > TEXT_MAX:
             raise QueryError("the replication command is too long", "54000")
         self._left = _TOKEN.findall(text.strip().removesuffix(";"))[::-1]
 
@@ -98,10 +87,6 @@ class _Words:
 
 def _syntax_error() -> QueryError:
     return QueryError("syntax error in replication command", "42601")
-
-
-def _is_on(options: dict[str, str], name: str) -> bool:
-    return options.get(name, "off").lower() not in ("off", "false", "0")
 
 
 async def run(session: Session, text: str) -> Outcome | Sender:
@@ -154,7 +139,7 @@ async def _create(session: Session, words: _Words) -> Outcome:
         snapshot = _OLD_OPTIONS.get(word, snapshot)
     options = words.options()
     snapshot = options.pop("snapshot", snapshot)
-    if _is_on(options, "failover"):
+    if is_on(options, "failover"):
         raise unsupported("a slot with FAILOVER", hint="Every slot outlives the loss of a node.")
     if options.keys() - {"two_phase", "failover"} or snapshot not in _OLD_OPTIONS.values():
         raise QueryError("unrecognized option or value of CREATE_REPLICATION_SLOT", "22023")
@@ -181,32 +166,11 @@ async def _start(session: Session, words: _Words) -> Sender:
         raise TransactionError("START_REPLICATION cannot run inside a transaction block", "25001")
     slot = await session.slots.take(name)
     try:
-        names = _publications(session, options)
+        wanted = options_of(session.catalog, options)
         if lsn_of(asked) > await session.coordinator.oracle.next():
             raise QueryError(f"position {asked.upper()} is not one of this cluster's past", "22023")
-        decoder = await Decoder.open(session, names, slot, Timestamp(lsn_of(asked)), binary=_is_on(options, "binary"))
+        decoder = await Decoder.open(session, wanted, slot, Timestamp(lsn_of(asked)))
         return Sender(session, session.slots, slot, decoder)
     except BaseException:
         session.slots.give_back(slot)
         raise
-
-
-def _publications(session: Session, options: dict[str, str]) -> list[str]:
-    """The names of the publications that a stream's options ask for. Raises: 22023, 0A000, 42704."""
-    for name in options.keys() - _STREAM_OPTIONS:
-        raise QueryError(f"unrecognized pgoutput option: {name}", "22023")
-    if options.get("origin", "any").lower() != "any":
-        raise unsupported("an origin other than any", hint="A change does not keep where it came from.")
-    version = options.get("proto_version", "0")
-    if version not in map(str, range(1, _VERSION_MAX + 1)):
-        raise QueryError(
-            f"client sent proto_version={version} but we only support protocols 1 to {_VERSION_MAX}", "0A000"
-        )
-    listed = re.findall(r'"((?:[^"]|"")*+)"|([^\s,]+)', options.get("publication_names", ""))
-    names = [quoted.replace('""', '"') or plain.lower() for quoted, plain in listed]
-    if not names:
-        raise QueryError("publication_names parameter missing", "22023")
-    for name in names:
-        if session.catalog.objects.named(Publication, 0, name) is None:
-            raise QueryError(f'publication "{name}" does not exist', "42704")
-    return names

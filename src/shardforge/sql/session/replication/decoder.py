@@ -10,7 +10,7 @@ one transaction. Invariant: the changes of a transaction, and their order, depen
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import groupby
 from operator import attrgetter, itemgetter
@@ -18,8 +18,9 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from shardforge.ids import Timestamp
+from shardforge.ids import INFINITY, Timestamp
 from shardforge.keys import prefix_end
+from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each, yield_now
 from shardforge.shard.leader.messages import Bounds
 from shardforge.shard.leader.watches import Hint
@@ -36,10 +37,12 @@ from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication import pgoutput
+from shardforge.sql.session.replication.options import Options
 from shardforge.sql.session.replication.order import Order, Replay, Versions
 from shardforge.sql.session.replication.tables import Format, SentTable
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.types.encodings import encode
 from shardforge.txn.feed import BATCH, Change, Feed, behind, read_changes, rows_at
 
 _CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
@@ -48,6 +51,8 @@ _OF_TEXT: Final = ("client_encoding", "datestyle", "intervalstyle", "timezone", 
 T = TypeVar("T")
 Batches = AsyncGenerator[list[bytes], None]
 Portions = AsyncIterator[list[T]]
+Noted = tuple[SentTable, journal.Step] | journal.Message
+"""An entry of the journal that the consumer wants."""
 
 
 class _Spans:
@@ -106,19 +111,20 @@ class Decoder:
     _era: _Era
     _feed: Feed
 
-    def __init__(
-        self, session: SessionState, names: Collection[str], slot: Slot, asked: Timestamp, *, binary: bool
-    ) -> None:
+    def __init__(self, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> None:
         self.position = slot.kept
         """Everything up to here is decoded."""
         self.positions = Positions(slot)
         self._start = max(asked, slot.confirmed)
         """The consumer has the transactions up to here. They are decoded all the same, because their rows count."""
         self._is_piece = partial(journal.is_piece, slot.database)
-        self._coordinator, self._clock, self._names = session.coordinator, session.instance.clock, names
+        self._coordinator, self._clock, self._names = session.coordinator, session.instance.clock, options.publications
+        self._wants_emitted = options.messages
+        self._alone: journal.Message | None = None
+        """The message at this timestamp that belongs to no transaction."""
         settings = Settings({name: session.settings.show(name) for name in _OF_TEXT})
         settings.catalog_now = lambda: self._era.functions  # for the labels that enums had then
-        self._form = Format(settings, binary, session.context())
+        self._form = Format(settings, options.binary, session.context())
         self._described: dict[int, bytes] = {}
         self._messages: list[bytes] = []
         self._timestamp = slot.kept
@@ -127,16 +133,14 @@ class Decoder:
         """Whether a transaction has begun, and has yet to end."""
 
     @classmethod
-    async def open(
-        cls, session: SessionState, names: Collection[str], slot: Slot, asked: Timestamp, *, binary: bool
-    ) -> Decoder:
+    async def open(cls, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> Decoder:
         """The changes of some publications that a slot has after a position. Raises: 72000 if they are not kept."""
-        decoder, since = cls(session, names, slot, asked, binary=binary), slot.kept
+        decoder, since = cls(session, options, slot, asked), slot.kept
         rows = [row async for rows in rows_at(session.coordinator, _Spans((), _CATALOG), since) for _, row in rows]
         described = [(KIND_OF[type(found)], database, found) for database, found in map(codec.decode_row, each(rows))]
         decoder._era = _Era(
             snapshots_of(described, session.catalog.virtual_by_version)[session.catalog.database.id],
-            names,
+            options.publications,
             decoder._form,
         )
         decoder._feed = await Feed.open(session.coordinator, decoder._era.spans, session.instance.spill, since)
@@ -144,8 +148,11 @@ class Decoder:
 
     @property
     def sent(self) -> Timestamp:
-        """The consumer has everything up to here, once it has the batches so far."""
-        return max(self.position, self._start)
+        """The consumer has everything up to here, once it has the batches so far.
+
+        PeerDB comes back with a keepalive's position plus one, so that position has to be decoded too.
+        """
+        return max(Timestamp(self.position - 1), self.positions.last_commit, self._start)
 
     def close(self) -> None:
         """Let go of old versions."""
@@ -155,9 +162,9 @@ class Decoder:
         """Return when something may have been committed, or after so many seconds."""
         await self._feed.wait(seconds)
 
-    async def messages(self) -> Batches:
-        """Batches of all that was committed before this call. Small transactions are read together."""
-        feed, until = self._feed, await self._coordinator.oracle.next()
+    async def messages(self, last: Timestamp = INFINITY) -> Batches:
+        """Batches of all that was committed before this call, up to `last`. Small transactions are read together."""
+        feed, until = self._feed, min(await self._coordinator.oracle.next(), max(last, self.position))
         await feed.fill(until)
         while due := await feed.due(until):
             old = self._era
@@ -184,8 +191,8 @@ class Decoder:
         for timestamp, own in groupby(hints, key=itemgetter(0)):
             self._timestamp = timestamp
             found = [(era.sent(era.spans.table_of(one.key) or 0), one) for one in changes.get(timestamp, ())]
-            steps = journal.StepReader().read(key for _, key in own if self._is_piece(key))
-            journaled = [(era.sent(era.storages[step.storage]), step) for step in steps if step.storage in era.storages]
+            entries = journal.EntryReader().read(key for _, key in own if self._is_piece(key))
+            journaled = self._wanted(entries, era.storages, era.sent)
             async for _ in self._rows(partial(_at_once, found), partial(_at_once, journaled)):
                 pass  # all go out in one batch
             self._commit()
@@ -211,7 +218,7 @@ class Decoder:
             async for some in self._read((timestamp, b""), behind(timestamp), rows.table_of):
                 yield [(sent(rows.table_of(change.key) or 0), change) for change in some]
 
-        async for _ in self._rows(changes, partial(self._steps, journaled, sent)):
+        async for _ in self._rows(changes, partial(self._entries, journaled, sent)):
             yield self._taken()
         if refilled:
             async for batch in self._empty(old, refilled):
@@ -223,7 +230,7 @@ class Decoder:
     async def _rows(
         self,
         changes: Callable[[], Portions[tuple[SentTable, Change]]],
-        steps: Callable[[], Portions[tuple[SentTable, journal.Step]]],
+        entries: Callable[[], Portions[Noted]],
     ) -> AsyncIterator[None]:
         """Send a transaction's rows, with a pause after each portion. Both arguments are read several times."""
 
@@ -234,32 +241,55 @@ class Decoder:
                         send(table, *part(change.key, change.before, change.after))
                     yield
 
-        replay = Replay(self._send)
-        async for some in steps():
-            for table, step in some:
+        replay, has_late = Replay(self._send), False
+        async for some in entries():
+            has_late = has_late or any(map(_is_late, some))
+            for table, step in _steps(some):
                 replay.learn(table, step)
         if replay.has_steps:
             async for _ in net(replay.earlier):
                 yield
-            async for some in steps():
-                for table, step in some:
-                    replay.send(table, step)
+            async for some in entries():
+                for table, step in _steps(some):
+                    (replay.prepare if step.late else replay.send)(table, step)
                 yield
         async for _ in net(replay.later if replay.has_steps else _whole_change):
             yield
+        if has_late:
+            async for some in entries():
+                self._send_late(replay, some)
+                yield
+        if has_late and replay.has_steps:
+            async for _ in net(replay.last):
+                yield
+
+    def _send_late(self, replay: Replay, entries: Iterable[Noted]) -> None:
+        for entry in filter(_is_late, entries):
+            if not isinstance(entry, journal.Message):
+                replay.send(*entry)
+            elif entry.transactional or self._alone is not None:
+                self._emit(entry)
+            else:
+                self._alone = entry
 
     async def _read(self, low: Hint, high: Hint, wanted: Callable[[bytes], object]) -> AsyncIterator[list[Change]]:
         async for hints in self._feed.hints(low, high):
             yield await read_changes(self._coordinator.access, [hint for hint in hints if wanted(hint[1])])
 
-    async def _steps(
-        self, storages: Mapping[int, int], sent: Callable[[int], SentTable]
-    ) -> Portions[tuple[SentTable, journal.Step]]:
-        """The transaction's steps in some storages, which are given with the oids of their tables."""
-        reader = journal.StepReader()
+    async def _entries(self, storages: Mapping[int, int], sent: Callable[[int], SentTable]) -> Portions[Noted]:
+        reader = journal.EntryReader()
         async for hints in self._feed.hints((self._timestamp, b""), behind(self._timestamp)):
-            steps = reader.read(key for _, key in hints if self._is_piece(key))
-            yield [(sent(storages[step.storage]), step) for step in steps if step.storage in storages]
+            yield self._wanted(reader.read(key for _, key in hints if self._is_piece(key)), storages, sent)
+
+    def _wanted(
+        self, entries: Iterable[journal.Entry], storages: Mapping[int, int], sent: Callable[[int], SentTable]
+    ) -> list[Noted]:
+        """The messages, and the steps in some storages, which are given with the oids of their tables."""
+        return [
+            (sent(storages[entry.storage]), entry) if isinstance(entry, journal.Step) else entry
+            for entry in entries
+            if (entry.storage in storages if isinstance(entry, journal.Step) else self._wants_emitted)
+        ]
 
     # ---- new storages ----------------------------------------------------------------------------
 
@@ -308,9 +338,9 @@ class Decoder:
                 async for rows in rows_at(self._coordinator, _Spans([table.table]), timestamp):
                     yield [(table, Change(timestamp, key, None, value)) for key, value in rows]
 
-        async def steps() -> Portions[tuple[SentTable, journal.Step]]:
-            async for some in self._steps(storages, self._era.sent):
-                yield [(table, replace(step, rewrites=True)) for table, step in some]
+        async def steps() -> Portions[Noted]:
+            async for some in self._entries(storages, self._era.sent):
+                yield [(table, replace(step, rewrites=True)) for table, step in _steps(some)]
 
         return self._rows(changes, steps)
 
@@ -323,14 +353,27 @@ class Decoder:
     def _committed_us(self) -> int:
         return self._coordinator.oracle.timeline.time_of(self._timestamp) - UNIX_EPOCH_TO_2000_US
 
-    def _describe(self, table: SentTable) -> None:
-        """Begin the transaction and describe the table, unless the consumer has that."""
+    def _emit(self, message: journal.Message) -> None:
+        self._begin()
+        size = pgoutput.DATA_HEADER + len(self._header_of(message, 0)) + len(message.content)
+        position = self.positions.take(self._timestamp, size)
+        self._put(position, sliced.joined([self._header_of(message, position), message.content]))
+
+    def _header_of(self, message: journal.Message, position: int) -> bytes:
+        prefix = encode(message.prefix, self._form.settings.client_encoding)
+        return pgoutput.emitted_header(position, prefix, len(message.content), transactional=message.transactional)
+
+    def _begin(self) -> None:
         timestamp = self._timestamp
         if not self.is_inside:
             self.is_inside, self._now_us = True, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
             number = timestamp & 0x7FFFFFFF | 0x80000000  # the lowest numbers are special in PostgreSQL
             self._add(pgoutput.begin(timestamp - 1, self._committed_us(), number))
-        if timestamp > self._start and self._described.get(table.oid) != table.description:
+
+    def _describe(self, table: SentTable) -> None:
+        """Begin the transaction and describe the table, unless the consumer has that."""
+        self._begin()
+        if self._timestamp > self._start and self._described.get(table.oid) != table.description:
             self._described[table.oid] = table.description
             self._put(0, table.description)  # a replay describes tables at other places, so this takes no position
 
@@ -342,10 +385,16 @@ class Decoder:
             self._messages.append(pgoutput.data_header(position, self._now_us) + message)
 
     def _commit(self) -> None:
-        timestamp = self._timestamp
+        timestamp, alone, self._alone = self._timestamp, self._alone, None
         if self.is_inside:
+            if alone is not None:  # a transaction shares its timestamp, and only one of them can end there
+                self._emit(alone)
             self.is_inside, self._now_us = False, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
             self._put(timestamp, pgoutput.commit(timestamp - 1, timestamp, self._committed_us()))
+            self.positions.end(timestamp)
+        elif alone is not None:
+            self._now_us = self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
+            self._put(timestamp, sliced.joined([self._header_of(alone, timestamp), alone.content]))
             self.positions.end(timestamp)
         self.position = timestamp
 
@@ -358,6 +407,14 @@ def _small_ones(due: list[Hint]) -> list[Hint]:
     """The first transactions that are there whole, and that leave the catalog alone."""
     cut = next((timestamp for timestamp, key in due if _of_catalog(key)), due[-1][0] + (len(due) < BATCH))
     return due[: bisect_left(due, (cut, b""))]
+
+
+def _steps(entries: Iterable[Noted]) -> list[tuple[SentTable, journal.Step]]:
+    return [entry for entry in entries if not isinstance(entry, journal.Message)]
+
+
+def _is_late(entry: Noted) -> bool:
+    return isinstance(entry, journal.Message) or entry[1].late
 
 
 async def _at_once(items: list[T]) -> Portions[T]:

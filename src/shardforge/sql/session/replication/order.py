@@ -3,7 +3,7 @@
 A feed has the net change of each row. Deletes come first and inserts last. Between them come the steps of the journal
 (`catalog.replication.journal`), as they were made. Updates of unique values are steps, unless the cluster's version or
 the publication is newer than they are. Then an update that gives up a value that an update takes is sent as a delete
-and a later insert.
+and a later insert. Messages and the late steps between them follow all of this.
 """
 
 from __future__ import annotations
@@ -98,12 +98,15 @@ class _Row:
         self.unsent = written and first is not None
         """Whether the row is new, and has yet to be inserted."""
         self.last = first
+        self.late = False
+        """Whether its last step is a late one."""
 
 
 class Replay:
     """Sends a transaction's steps, between the changes that only the versions tell.
 
     Give all steps to `learn`, then send the `earlier` changes, `send` the steps, and send the `later` changes.
+    A late step is only given to `prepare` in its turn. These are sent afterwards, followed by the `last` changes.
     """
 
     def __init__(self, send: Send) -> None:
@@ -118,9 +121,11 @@ class Replay:
     def learn(self, table: SentTable, step: Step) -> None:
         """Note which keys the next step concerns."""
         if step.old is not None and step.part is not Part.ARRIVES:
-            self._row(table.key_of(step.old), step.old, written=step.rewrites).last = None
+            row = self._row(table.key_of(step.old), step.old, written=step.rewrites)
+            row.last, row.late = None, step.late
         if step.new is not None and step.part is not Part.LEAVES:
-            self._row(table.key_of(step.new), None, written=True).last = step.new
+            row = self._row(table.key_of(step.new), None, written=True)
+            row.last, row.late = step.new, step.late
 
     def _row(self, key: bytes, first: bytes | None, *, written: bool) -> _Row:
         row = self._rows.get(key)
@@ -138,11 +143,15 @@ class Replay:
         row.unsent = False
         return before, row.first
 
-    def send(self, table: SentTable, step: Step) -> None:
-        """Send the next step. A new row is inserted just before its first one."""
+    def prepare(self, table: SentTable, step: Step) -> None:
+        """Insert the row that a step changes, if it is new and this is its first one."""
         if step.old is not None and step.rewrites and (row := self._rows[table.key_of(step.old)]).unsent:
             row.unsent = False
             self._change(table, *_visible(table, None, step.old))
+
+    def send(self, table: SentTable, step: Step) -> None:
+        """Send the next step."""
+        self.prepare(table, step)
         old, new = _visible(table, step.old, step.new)
         if step.part is not Part.WHOLE and table.actions >= _APART:
             old, new = (old, None) if step.part is Part.LEAVES else (None, new)
@@ -161,7 +170,12 @@ class Replay:
         row = self._rows.get(key)
         if row is None:
             return (None, after) if before is None else (None, None)
-        return (None, None) if row.last == after else (row.last, after)
+        return (None, None) if row.late or row.last == after else (row.last, after)
+
+    def last(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
+        """What is left of the change of a key whose late steps have ended early."""
+        row = self._rows.get(key)
+        return (row.last, after) if row is not None and row.late and row.last != after else (None, None)
 
 
 def _visible(table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row | None, Row | None]:

@@ -19,6 +19,7 @@ INSERT: Final = ord("I")
 UPDATE: Final = ord("U")
 DELETE: Final = ord("D")
 TRUNCATE: Final = ord("T")
+MESSAGE: Final = ord("M")
 OF_ROWS: Final = (INSERT, UPDATE, DELETE)
 DATA_HEADER: Final = 25
 """The bytes of a data message before the message of pgoutput that it carries."""
@@ -32,6 +33,7 @@ _KEEPALIVE: Final = struct.Struct("!cQq?")
 _STATUS: Final = struct.Struct("!cQQQq?")
 _BEGIN: Final = struct.Struct("!cQqI")
 _COMMIT: Final = struct.Struct("!cBQQq")
+_MESSAGE: Final = struct.Struct("!c?Q")
 _TAGGED: Final = struct.Struct("!cI")
 _TYPE: Final = struct.Struct("!Ii")
 
@@ -144,6 +146,12 @@ def read_begin(message: bytes) -> int:
     return position
 
 
+def read_number(message: bytes) -> int:
+    """The number of the transaction that begins."""
+    number: int = _BEGIN.unpack_from(message, DATA_HEADER)[3]
+    return number
+
+
 def commit(position: int, end: int, commit_us: int) -> bytes:
     """The end of a transaction."""
     return _COMMIT.pack(b"C", 0, position, end, commit_us)
@@ -153,6 +161,18 @@ def read_commit(message: bytes) -> tuple[int, int]:
     """The position behind the transaction, and the time of its commit."""
     _, _, _, end, commit_us = _COMMIT.unpack_from(message, DATA_HEADER)
     return end, commit_us
+
+
+def emitted_header(position: int, prefix: bytes, size: int, *, transactional: bool) -> bytes:
+    """The beginning of a message of pg_logical_emit_message, whose content has so many bytes."""
+    return _MESSAGE.pack(b"M", transactional, position) + prefix + b"\0" + size.to_bytes(4, "big")
+
+
+def read_emitted(message: bytes) -> tuple[bool, int, str, bytes]:
+    """Whether such a message is transactional, its position, its prefix and its content."""
+    _, transactional, position = _MESSAGE.unpack_from(message, DATA_HEADER)
+    prefix, at = _name(message, DATA_HEADER + _MESSAGE.size)
+    return transactional, position, prefix, message[at + 4 :]
 
 
 # ---- tables and rows -----------------------------------------------------------------------------

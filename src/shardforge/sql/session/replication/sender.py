@@ -16,7 +16,6 @@ from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import preemptible
 from shardforge.shard.waiting import Signal, cancel_all
-from shardforge.sql.catalog.replication.row_positions import lowest_row
 from shardforge.sql.catalog.replication.slots import Slot
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication import pgoutput
@@ -24,7 +23,6 @@ from shardforge.sql.session.replication.decoder import Decoder
 from shardforge.sql.session.replication.slots import SessionSlots
 from shardforge.sql.session.settings.parameters import milliseconds
 from shardforge.sql.session.state import SessionState
-from shardforge.versions import ClusterVersion
 
 KEEPALIVE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 0.1
@@ -41,7 +39,7 @@ class Sender:
     """A stream from a slot that the session has taken. Close it."""
 
     def __init__(self, session: SessionState, slots: SessionSlots, slot: Slot, decoder: Decoder) -> None:
-        self._session, self._slots, self._slot, self._decoder = session, slots, slot, decoder
+        self._slots, self._slot, self._decoder = slots, slot, decoder
         self._clock = session.instance.clock
         self._state = session.sending[slot.name]
         self._state.streams, self._state.sent, self._state.heard_us = True, decoder.sent, self._clock.wall_us()
@@ -124,12 +122,7 @@ class Sender:
     async def _store(self) -> None:
         state, self._stored_ns = self._state, self._clock.monotonic_ns()
         confirmed = Timestamp(max(state.flushed, self._slot.confirmed))
-        positions = self._decoder.positions
-        kept, numbering = positions.restart(confirmed, self._decoder.position)
-        if not self._session.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
-            # Nodes of 0.3.0 show this as restart_lsn. They send only what follows `kept` all the same.
-            confirmed = Timestamp(min(confirmed, lowest_row(kept, numbering)))
-        self._slot = await self._slots.confirm(state.slot, confirmed, kept, numbering, positions.spare_until)
+        self._slot = await self._slots.confirm(state.slot, confirmed, self._decoder.positions, self._decoder.position)
 
     async def close(self) -> None:
         """Store the last confirmation, and give the slot back."""

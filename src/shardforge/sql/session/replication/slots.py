@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -18,10 +19,10 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.keys import prefix_end
 from shardforge.shard.calls import NOTHING
 from shardforge.sql.catalog.replication import slots
+from shardforge.sql.catalog.replication.row_positions import Positions, advanced, lowest_row
 from shardforge.sql.catalog.replication.slots import (
     PLUGIN,
     SLOTS_MAX,
-    Numbering,
     Sending,
     Slot,
     SlotState,
@@ -33,6 +34,7 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 from shardforge.storage import mvcc
+from shardforge.versions import ClusterVersion
 
 LOOK_SECONDS: Final = 5.0
 """How often the controller looks at the slots, and a session at a slot that it waits for."""
@@ -90,7 +92,7 @@ class SessionSlots:
         try:
             await change_slot(coordinator, name, made)
             position = await coordinator.oracle.next()  # whoever removes something later than this has seen the hold
-            await self.confirm(name, position, position)
+            await self._change(name, lambda slot: advanced(slot, position))
             had = had or temporary
         finally:
             if not had:
@@ -128,22 +130,35 @@ class SessionSlots:
         else:
             del self._session.sending[slot.name]
 
-    async def confirm(
-        self, name: str, confirmed: int, kept: int, numbering: Numbering | None = None, spare_until: int = 0
-    ) -> Slot:
-        """Move a slot of this session on; it never goes back. Raises: 55006 if it is another's by now, 55000."""
+    async def confirm(self, name: str, confirmed: Timestamp, positions: Positions, decoded: Timestamp) -> Slot:
+        """Move a slot on, whose changes were counted up to `decoded`. It never goes back. Raises: 55006, 55000."""
+        kept, numbering = positions.restart(confirmed, decoded)
+        if not self._session.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+            # Nodes of 0.3.0 show this as restart_lsn. They send only what follows `kept` all the same.
+            confirmed = Timestamp(min(confirmed, lowest_row(kept, numbering)))
 
-        async def moved(slot: Slot | None) -> Slot:
+        def moved(slot: Slot) -> Slot:
+            spare_until = max(slot.spare_until, positions.spare_until)
+            slot = replace(slot, confirmed=max(slot.confirmed, confirmed), spare_until=spare_until)
+            return replace(slot, kept=kept, numbering=numbering) if kept > slot.kept else slot
+
+        return await self._change(name, moved)
+
+    async def note_peek(self, name: str, positions: Positions) -> None:
+        """Store which positions a peek has shown. The slot stays where it is. Raises: 55006, 55000."""
+        await self._change(name, partial(replace, peeked=positions.numbering, spare_until=positions.spare_until))
+
+    async def _change(self, name: str, change: Callable[[Slot], Slot]) -> Slot:
+        """Change a slot of this session. Raises: 55006 if it is another's by now, 55000."""
+
+        async def changed(slot: Slot | None) -> Slot:
             if slot is None or slot.user != self._session.process_id:
                 raise QueryError(f'replication slot "{name}" was taken by another session', "55006")
             if slot.lost:
                 raise _lost(slot)
-            slot = replace(
-                slot, confirmed=max(slot.confirmed, confirmed), spare_until=max(slot.spare_until, spare_until)
-            )
-            return replace(slot, kept=kept, numbering=numbering) if kept > slot.kept else slot
+            return change(slot)
 
-        slot = await change_slot(self._session.coordinator, name, moved)
+        slot = await change_slot(self._session.coordinator, name, changed)
         assert slot is not None, "it is not dropped"
         return slot
 
@@ -153,8 +168,8 @@ class SessionSlots:
         try:
             if position < slot.confirmed:
                 raise QueryError("cannot advance replication slot to a position that it has passed", "55000")
-            position = min(position, await self._session.coordinator.oracle.next())
-            return (await self.confirm(name, position, position)).confirmed
+            reached = min(Timestamp(position), await self._session.coordinator.oracle.next())
+            return (await self._change(name, lambda slot: advanced(slot, reached))).confirmed
         finally:
             self.give_back(slot)
 

@@ -46,6 +46,9 @@ class Savepoints:
     def __bool__(self) -> bool:
         return bool(self._all)
 
+    def __contains__(self, name: str) -> bool:
+        return any(one.name == name for one in self._all)
+
     def clear(self) -> None:
         """The transaction is over."""
         self._all.clear()

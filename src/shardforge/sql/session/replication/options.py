@@ -1,0 +1,53 @@
+"""The options of pgoutput, which START_REPLICATION and the functions that read a slot both take."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.sql.catalog.replication.descriptors import Publication
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+
+TEXT_MAX: Final = 100_000
+"""The most characters of a command, and of a list of publications."""
+_KNOWN: Final = ("proto_version", "publication_names", "binary", "messages", "streaming", "two_phase", "origin")
+_VERSION_MAX: Final = 4
+
+
+class Options(NamedTuple):
+    """What a consumer asks for."""
+
+    publications: list[str]
+    binary: bool
+    messages: bool
+
+
+def is_on(given: Mapping[str, str], name: str) -> bool:
+    """Whether a switch is given, and not as off."""
+    return given.get(name, "off").lower() not in ("off", "false", "0")
+
+
+def options_of(catalog: CatalogSnapshot, given: Mapping[str, str]) -> Options:
+    """The options that some names and values stand for. Raises: 22023, 0A000, 42704, 54000."""
+    for name, value in given.items():
+        if name not in _KNOWN:
+            raise QueryError(f"unrecognized pgoutput option: {abridged(name)}", "22023")
+        if len(value) > TEXT_MAX:
+            raise QueryError(f"the value of pgoutput option {name} is too long", "54000")
+    if given.get("origin", "any").lower() != "any":
+        raise unsupported("an origin other than any", hint="A change does not keep where it came from.")
+    version = given.get("proto_version", "0")
+    if version not in map(str, range(1, _VERSION_MAX + 1)):
+        raise QueryError(
+            f"client sent proto_version={version} but we only support protocols 1 to {_VERSION_MAX}", "0A000"
+        )
+    listed = re.findall(r'"((?:[^"]|"")*+)"|([^\s,]+)', given.get("publication_names", ""))
+    names = [quoted.replace('""', '"') or plain.lower() for quoted, plain in listed]
+    if not names:
+        raise QueryError("publication_names parameter missing", "22023")
+    for name in names:
+        if catalog.objects.named(Publication, 0, name) is None:
+            raise QueryError(f'publication "{name}" does not exist', "42704")
+    return Options(names, is_on(given, "binary"), is_on(given, "messages"))
