@@ -34,12 +34,17 @@ class LargeObjectStore:
 
     # ---- what is known of each -------------------------------------------------------------------
 
-    async def find(self, transaction: Transaction, oid: int) -> LargeObject:
-        """An object, as the transaction sees it. Raises: 42704."""
+    async def get(self, transaction: Transaction, oid: int) -> LargeObject | None:
+        """An object, as the transaction sees it; None: there is none."""
         value = await transaction.get(self._metadata.row_key((oid, 0, None)))
-        if value is None:
+        return None if value is None else LargeObject.of_row(self._metadata.decode(value))
+
+    async def find(self, transaction: Transaction, oid: int) -> LargeObject:
+        """An object that must exist. Raises: 42704."""
+        found = await self.get(transaction, oid)
+        if found is None:
             raise missing(oid)
-        return LargeObject.of_row(self._metadata.decode(value))
+        return found
 
     async def all(self, transaction: Transaction) -> AsyncGenerator[list[LargeObject], None]:
         """Every object."""

@@ -22,8 +22,9 @@ RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
 
 _NUMBERING = ("txid_current", "txid_current_if_assigned", "pg_current_xact_id", "pg_current_xact_id_if_assigned")
 """These functions are stable, but may ask the controller for a timestamp."""
-_WAITING = (*_NUMBERING, "pg_input_is_valid", "pg_input_error_info", "jsonb_populate_record_valid")
-"""The others check domains, whose rules may call functions of users."""
+_VALIDATING = ("pg_input_is_valid", "pg_input_error_info", "jsonb_populate_record_valid")
+"""These check domains, whose rules may call functions of users."""
+_WAITING = (*_NUMBERING, *_VALIDATING, "has_largeobject_privilege")
 
 
 def may_wait(values: Any) -> bool:

@@ -31,6 +31,7 @@ from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.ddl import remove_large_object_comment
 from shardforge.sql.execute.large_objects import LargeObjectStore
 from shardforge.sql.session.commands.ddl_context import SessionDdl
+from shardforge.sql.session.info.privilege_functions import has_large_object_privilege
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import Isolation, Transaction
 
@@ -171,6 +172,12 @@ class LargeObjects:
         _check_target(offset)
         await self._write(store, oid, offset, data)
         return ""
+
+    async def has_privilege(self, role: str | int, oid: int, rights: str) -> bool | None:
+        """Whether a role has one of the rights; None if there is no such object. Raises: 22023, 42704."""
+        session, store = self._session, await self.store(TableLockMode.ACCESS_SHARE)
+        has = has_large_object_privilege(session.catalog, role, await store.get(self._transaction(), oid), rights)
+        return None if has is None else has or session.settings.show("lo_compat_privileges") == "on"
 
     async def from_bytes(self, oid: int, data: bytes) -> int:
         """Make an object that holds the data."""

@@ -174,6 +174,14 @@ select pg_get_indexdef('d_reverse_idx'::regclass), pg_get_constraintdef(oid), pg
 ---
 select column_default from information_schema.columns where table_name = 'k' order by 1
 ---
+select lo_create(77)
+---
+grant select on large object 77 to public
+---
+select has_largeobject_privilege(77, 'update'), has_largeobject_privilege(78, 'select'), has_largeobject_privilege('public', 77, r) from unnest('{select,update,select with grant option}'::text[]) r
+---
+select has_largeobject_privilege(77, 'delete')
+---
 create table parts (b bytea) partition by hash (crc32(b))
 ---
 select pg_get_partkeydef('parts'::regclass)

@@ -47,6 +47,13 @@ for _name, _method in _METHODS.items():
     implements(_name, context=True)(_function(_method))
 
 
+@implements(*(f"has_largeobject_privilege_{form}" for form in ("id", "id_id", "name_id")), context=True)
+def has_largeobject_privilege(context: EvalContext, *args: Any) -> Any:
+    """has_largeobject_privilege([role,] object, rights)."""
+    role = args[0] if len(args) == 3 else context.session.settings.user
+    return _carry_out(context, "has_privilege", role, *args[-2:])
+
+
 @implements("be_lo_creat", context=True)
 def lo_creat(context: EvalContext, mode: int) -> int:
     """A new object; the mode means nothing any more."""

@@ -19,6 +19,7 @@ from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.grants import spelled_out
+from shardforge.sql.catalog.large_objects import LargeObject
 from shardforge.sql.catalog.privileges import Securable, column_rights, grants_of, may_maintain, options_of, rights_of
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.relations import VirtualTable
@@ -53,6 +54,7 @@ _RIGHTS: Final = {
     "type": {"USAGE": "U"},
     "language": {"USAGE": "U"},
     "tablespace": {"CREATE": "C"},
+    "largeobject": {"SELECT": "r", "UPDATE": "w"},
 }
 
 
@@ -108,6 +110,22 @@ def has_privilege(
     if attnums is None:
         return None
     return superuser or _has(known.snapshot, found, roles, wanted, attnums)
+
+
+def has_large_object_privilege(
+    catalog: CatalogSnapshot, role: str | int, found: LargeObject | None, text: str
+) -> bool | None:
+    """`has_privilege` for a large object, which is a row and no part of the catalog."""
+    wanted, who = _wanted("largeobject", text), _role(catalog, role)
+    if found is None:
+        return None
+    if who is not None and who.superuser:
+        return True
+    roles = frozenset[int]() if who is None else memberships(catalog, who, inherited=True)
+    given = [grant for grant in found.grants if not grant.grantee or grant.grantee in roles]
+    rights = "".join(grant.rights for grant in given)
+    options = "rw" if found.owner in roles else "".join(grant.options for grant in given)
+    return any(letter in (options if with_option else rights) for letter, with_option in wanted)
 
 
 def _has(
