@@ -372,7 +372,6 @@ select array_append(array[1], 1.5), array_append(array[1.5], 1);
 select e[1.5], e['1'], e[b] from t;
 select a[1] from t;
 select p.a from (select a from t) p, (select x from u) q where p.a = q.x;
-select * from (select a from t);
 select a from (select a, a from t) z;
 select 1 as "A b", 2 as b, 'x';
 select *;

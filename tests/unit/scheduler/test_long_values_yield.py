@@ -14,7 +14,7 @@ from shardforge.server import formats
 from shardforge.sql.functions.contrib import ltree, pg_trgm
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.functions.strings import like
-from shardforge.sql.pgdata import procs_named
+from shardforge.sql.pgdata import newer_procs_named, procs_named
 from shardforge.sql.types import ranges, textsearch, tokens
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.contrib import hstore
@@ -59,6 +59,9 @@ WORDS = "word, " * PARTS
 ITEMS = "[" + ",".join(['{"a": 1}'] * PARTS) + "]"
 TREE = Jsonb([{"a": "1"}] * PARTS)
 CALLS: dict[str, tuple[Any, ...]] = {
+    "array_reverse(anyarray)": (Array(range(PARTS * EACH)),),
+    "array_shuffle(anyarray)": (Array(range(PARTS * EACH)),),
+    "unicode_assigned(text)": ("é" * PARTS * EACH,),
     "encode(bytea,text)": (WORDS.encode() * EACH, "escape"),
     "initcap(text)": (WORDS,),
     "json_array_length(json)": (ITEMS,),
@@ -84,7 +87,7 @@ def test_a_function_of_a_long_value(signature: str, pacer: Counting) -> None:
     name = signature.partition("(")[0]
     found = next(
         proc
-        for proc in procs_named(name)
+        for proc in procs_named(name) + newer_procs_named(name)
         if signature == f"{name}({','.join(types.format_type(oid, None) for oid in proc.proargtypes)})"
     )
     call = implementation(found)

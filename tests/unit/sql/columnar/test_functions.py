@@ -26,7 +26,7 @@ from shardforge.sql.execute.context import ExecContext, Run
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.types.values import Interval
+from shardforge.sql.types.values import INTERVAL_INFINITY, Interval
 from shardforge.storage.rows.rowcolumns import MICROS_TO_2000
 from tests.inprocess import running_node, session_of
 
@@ -61,7 +61,7 @@ TEMPLATES = (
     "J",
 )
 PATTERNS = ("a.*b", "^[ab ]+$", "(ab|b)a?$", "\\w\u0301|Z", "^.?$", "a{2}", "[[:upper:]]", r"(a)\1", "(")
-SPANS = (Interval(1, 0, 0), Interval(-13, 2, 0), Interval(0, -1, 7_200_000_001), Interval(0, 0, 0))
+SPANS = (Interval(1, 0, 0), Interval(-13, 2, 0), Interval(0, -1, 7_200_000_001), Interval(0, 0, 0), INTERVAL_INFINITY)
 
 
 def calls() -> Iterator[tuple[str, int, tuple[Any, ...]]]:

@@ -84,3 +84,18 @@ async def test_the_catalogs_list_the_functions_of_the_version_that_is_told() -> 
         for version, answer in {15: (2, None), 16: (3, None), 17: (4, None), 18: (5, "crc32")}.items():
             await run(session, f"ALTER DATABASE {database} SET shardforge.postgresql_version = {version}")
             assert await run(session, listed) == [answer]
+
+
+async def test_a_cached_plan_gives_way_to_a_new_function_but_policies_and_rules_do_not() -> None:
+    async with session_after(
+        "CREATE TABLE t (a int CHECK (to_bin(a) <> 'own'))",
+        "CREATE POLICY p ON t USING (to_bin(a) = (SELECT to_bin(5)))",
+        "CREATE RULE r AS ON INSERT TO t DO ALSO SELECT to_bin(new.a)",
+        "PREPARE q AS SELECT to_bin(5)",
+    ) as session:
+        assert await run(session, "EXECUTE q") == [("101",)]
+        await run(session, "CREATE FUNCTION to_bin(int8) RETURNS text LANGUAGE sql RETURN 'own'")
+        assert await run(session, "EXECUTE q") == [("own",)]
+        for printed, calls in (("qual FROM pg_policies", 2), ("definition FROM pg_rules WHERE rulename = 'r'", 1)):
+            [(text,)] = await run(session, f"SELECT {printed}")
+            assert text.count("pg_catalog.to_bin(") == calls
