@@ -166,6 +166,20 @@ def test_a_faithful_copy_has_no_findings_and_planted_differences_are_found(sourc
         assert old.execute("SELECT last_value FROM shop.counter_id_seq").fetchone() == (1,)
 
 
+def test_a_copy_without_a_move_shows_its_other_locale_and_rows(source, fresh):
+    fresh.start()
+    for number, dsn in enumerate((source.dsn, fresh.dsn)):
+        with psycopg.connect(dsn) as connection:
+            connection.execute(f"CREATE TABLE t AS SELECT {number} AS a")
+    with psycopg.connect(source.dsn, options="-c log_statement=all") as application:
+        application.execute("TABLE t; TABLE t; SELECT datctype FROM pg_database WHERE datname = current_database()")
+    done = command("migrate", source.dsn, "--host", fresh.advertised, "--rehearse", logs_of(source)[2], "--json")
+    assert [one["detail"] for one in json.loads(done.stdout)["findings"]] == [
+        "A row is ('0') at the source, and ('1') here. No equal digests were found for public.t.",
+        "A row is ('C') at the source, and ('C.UTF-8') here.",
+    ]
+
+
 def test_all_formats_and_ways_of_logging_give_the_same_samples(source):
     value = "it's, $2 = 'x'\n\t\"é\"\r\nLOG:  statement: SELECT 1"
     for options in (

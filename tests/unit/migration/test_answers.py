@@ -18,6 +18,8 @@ from shardforge.sql.types import oids
         (oids.NUMERIC, ["1.0"], ["1.00"], False, True),
         (oids.FLOAT8, ["0.3", "NaN", "10"], ["9.999999999999998", "0.30000000000000004", "NaN"], False, False),
         (oids.FLOAT8, ["1700000000"], ["1700000001"], False, True),
+        (oids.JSONB, ["[0.3]"], ["[0.30000000000000004]"], False, False),
+        (oids.JSONB, ["[12345678901234567]"], ["[12345678901234568]"], False, True),
         (oids.OID, ["16385"], ["16400"], False, False),
     ],
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -16,6 +17,8 @@ Row: TypeAlias = tuple[str | None, ...]
 
 _TOLERANCES: Final = {oids.FLOAT4: 1e-4, oids.FLOAT8: 1e-11}
 """A sum depends on the order of its terms."""
+_WITH_FLOATS: Final = frozenset({"json", "jsonb", "record", "double precision[]"})
+_LONG_FRACTION: Final = re.compile(r"(?<![\w.:])(?=[\d.]{15,22}(?![\d.]))\d+\.\d+")
 _OF_SERVER: Final = frozenset({"oid", "oid[]", "oidvector", "xid", "xid8", "cid", "tid"})
 _TYPE_NAMES: Final = {row.oid: row.display for row in pgdata.types()}
 _SHOWN: Final = 60
@@ -60,7 +63,7 @@ def difference(there: Answer, here: Answer, *, ordered: bool, ignored: Collectio
         for at, (_, oid) in enumerate(there.columns)
         if at not in ignored and _TYPE_NAMES.get(oid) not in _OF_SERVER
     }
-    old_rows, new_rows = there.rows, here.rows
+    old_rows, new_rows = _rounded(there), _rounded(here)
     if not ordered:
         old_rows, new_rows = _beyond(old_rows, new_rows, tolerances), _beyond(new_rows, old_rows, tolerances)
     for number, (old, new) in enumerate(zip(old_rows, new_rows, strict=True), 1):
@@ -71,6 +74,16 @@ def difference(there: Answer, here: Answer, *, ordered: bool, ignored: Collectio
                 which += f" ({', '.join(there.columns[at][0] for at in shown)})"
             return f"{which} is ({_excerpt(old, new, shown)}) at the source, and ({_excerpt(new, old, shown)}) here."
     return ""
+
+
+def _rounded(answer: Answer) -> list[Row]:
+    """The rows without the last digits of the floating-point numbers inside their documents and arrays."""
+    places = {at for at, (_, oid) in enumerate(answer.columns) if _TYPE_NAMES.get(oid) in _WITH_FLOATS}
+
+    def shortened(at: int, value: str | None) -> str | None:
+        return _LONG_FRACTION.sub(lambda found: f"{float(found[0]):.11g}", value) if value and at in places else value
+
+    return [tuple(shortened(*cell) for cell in enumerate(row)) for row in answer.rows] if places else answer.rows
 
 
 def _beyond(rows: list[Row], others: list[Row], tolerances: dict[int, float]) -> list[Row]:

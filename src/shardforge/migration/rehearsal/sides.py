@@ -139,7 +139,7 @@ class Side:
                 answer.sqlstate = _text(result.error_field(DiagnosticField.SQLSTATE)) or ""
                 answer.message = _text(result.error_field(DiagnosticField.MESSAGE_PRIMARY)) or ""
                 if not answer.sqlstate:
-                    raise psycopg.OperationalError(_text(result.error_message))
+                    raise psycopg.OperationalError(result.error_message.decode(errors="replace"))
             elif not result.ntuples:
                 answer.columns = [(_text(result.fname(at)) or "", result.ftype(at)) for at in places]
             elif len(answer.rows) < ROWS_MAX and size < _BYTES_MAX:

@@ -116,7 +116,7 @@ class _Breaker:
 
     def _window(self, call: Node, select: Node) -> None:
         named = {one["WindowDef"]["name"]: one["WindowDef"] for one in select.get("windowClause", ())}
-        window = dict(named.get(call["over"].get("name"), call["over"]))
+        window = dict(named.get(call["over"].get("name")) or call["over"])
         while base := window.pop("refname", None):
             window = named[base] | window
         window.pop("name", None)

@@ -37,6 +37,7 @@ _LOOKS: Final = {
     oids.UUID: r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}",
 }
 _LOCALE: Final = frozenset({"datcollate", "datctype", "encoding", "pg_encoding_to_char"})
+_CATALOGS: Final = ("pg_catalog.", "information_schema.")
 _DISTANCE: Final = re.compile(r"<[-=#+~%]>")
 
 
@@ -134,9 +135,7 @@ class Trial:
             return ""
         steady = [value for value in self._outputs if not self._varies(value)]
         traits = self._traits.of(self._select | {"targetList": steady} if self._select else self._tree)
-        if Trait.SERVER in traits or any(
-            one.name.startswith(("pg_catalog.", "information_schema.")) for one in relations
-        ):
+        if Trait.SERVER in traits or any(one.name.startswith(_CATALOGS) for one in relations):
             return "the answer describes the server"
         keys = [key["SortBy"]["node"] for key in self._select.get("sortClause", ())]
         aliases = {target["ResTarget"].get("name") for target in self._select.get("targetList", ())}
@@ -196,7 +195,8 @@ def _guesses(sample: Sample) -> Iterator[tuple[int, ...]]:
 
 def _on_equal_rows(outcome: Outcome, relations: list[Relation], snapshots: Snapshots) -> Outcome:
     """A move leaves some tables behind until the switch. A copy without a move has no such excuse."""
-    unequal = ", ".join(one.name for one in relations if one.kind in "rm" and not snapshots.is_equal(one.name))
+    tables = [one.name for one in relations if one.kind in "rm" and not one.name.startswith(_CATALOGS)]
+    unequal = ", ".join(table for table in tables if not snapshots.is_equal(table))
     if not unequal:
         return outcome
     if snapshots.is_moving:

@@ -49,7 +49,7 @@ def main() -> None:
         sparse = set(connection.execute(_SPARSE))
         members = [row[0] for row in connection.execute(MEMBERS, ("vector", "vector")) if row not in sparse]
         methods = connection.execute("SELECT oid, amname FROM pg_am")
-        numbers = {oid: METHODS.get(name, oid) for oid, name in methods}
+        numbers = {oid: METHODS[name] for oid, name in methods if name in METHODS}
         added: set[int] = set()
         for table, (query, columns) in (table_queries() | {"pg_opclass": (_CLASSES, (0, 1, 6))}).items():
             rows = [[field_text(value) for value in row] for row in connection.execute(query, (members,))]

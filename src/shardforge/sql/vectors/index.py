@@ -325,7 +325,7 @@ class VectorIndex:
                 self._changes.read(keys, transaction.snapshot)
         await yield_now(queued=True)
 
-    def _put(self, entries: Entries, keys: list[bytes], vectors: Sequence[bytes | None]) -> None:
+    def _put(self, entries: Entries, keys: list[bytes], vectors: Sequence[bytes | str | None]) -> None:
         before = entries.memory
         entries.put(keys, vectors)
         if entries.memory > before and self._around.memory_left() < 0:
