@@ -1,0 +1,57 @@
+"""The keys of a whole Arrow column of texts, as `orders.text_key` makes them one by one. PURE."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from shardforge.sql.types.collation.orders import text_key
+from shardforge.sql.types.collation.weights import COUNTS, LEAST, OVERLOOKING, SEPARATOR, WEIGHTS, weights
+
+
+def column_keys(texts: pa.Array, order: str) -> pa.Array:
+    """The key of each text, and NULL for NULL."""
+    texts = texts.cast(pa.string())
+    if order != WEIGHTS:
+        return _one_by_one(texts, order)
+    is_plain = pc.and_(pc.string_is_ascii(texts), pc.less(pc.binary_length(texts), len(COUNTS))).fill_null(False)
+    if not is_plain.false_count:
+        return _of_ascii(texts)
+    others = pc.invert(is_plain)
+    plain = _of_ascii(pc.if_else(is_plain, texts, ""))
+    return pc.replace_with_mask(plain, others, _one_by_one(texts.filter(others), order))
+
+
+def _one_by_one(texts: pa.Array, order: str) -> pa.Array:
+    different = texts.dictionary_encode()
+    return pa.array(map(text_key(order), different.dictionary.to_pylist()), pa.binary()).take(different.indices)
+
+
+def _of_ascii(texts: pa.Array) -> pa.Array:
+    """Each level is one translation of the bytes of all texts."""
+    table, (_, ends, held) = weights(), texts.buffers()
+    offsets = np.frombuffer(ends, np.int32, len(texts) + 1, 4 * texts.offset)
+    data, offsets = held[offsets[0] : offsets[-1]].to_pybytes(), offsets - offsets[0]
+    signs = np.flatnonzero(np.frombuffer(data.translate(table.letters), np.uint8) == 0)
+    without_signs = offsets - signs.searchsorted(offsets)
+    kinds = _cut(data.translate(table.kinds), offsets)
+    overlooked = sum(pc.count_substring(kinds, three).to_numpy() for three in OVERLOOKING)
+    cases = pc.ascii_rtrim(_cut(data.translate(table.cases, table.signs), without_signs).view(pa.string()), LEAST)
+    counts, letters = pa.array(COUNTS), np.diff(without_signs)
+    return pc.binary_join_element_wise(
+        _cut(data.translate(table.letters, table.signs), without_signs),
+        SEPARATOR,
+        counts.take(letters - overlooked),
+        cases.view(pa.binary()),
+        counts.take(letters - pc.binary_length(cases).to_numpy()),
+        _cut(data.translate(table.characters), offsets),
+        b"",
+    )
+
+
+def _cut(data: bytes, offsets: Any) -> pa.Array:
+    buffers = [None, pa.py_buffer(offsets.astype(np.int32)), pa.py_buffer(data)]
+    return pa.Array.from_buffers(pa.binary(), len(offsets) - 1, buffers)

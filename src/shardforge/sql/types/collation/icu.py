@@ -1,0 +1,165 @@
+"""Sort keys and cases by the library ICU.
+
+There may be two libraries: that of the pinned wheel, and the system's, with which older indexes were made. Both are
+called through their C interface, so the same code serves them. Each is loaded when it is first needed.
+"""
+
+from __future__ import annotations
+
+import codecs
+import ctypes
+import mmap
+from collections.abc import Callable, Iterator
+from functools import cache
+from importlib import import_module
+from typing import Any, Final, NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import on_thread
+
+_SYSTEM_FILES: Final = {f"libicui18n.so.{major}": f"_{major}" for major in range(90, 49, -1)}
+_ROOM_PER_UNIT: Final = 4
+"""Bytes of a key for each unit of UTF-16, which suffices for most texts."""
+_GROWTH_MAX: Final = 3
+"""Another case has at most so many times the units."""
+
+
+class Library(NamedTuple):
+    """A loaded ICU, and the suffix of its functions' names."""
+
+    loaded: ctypes.CDLL
+    suffix: str
+
+    def function(self, name: str) -> Any:
+        """One of its functions."""
+        return getattr(self.loaded, name + self.suffix)
+
+
+@cache
+def _pinned() -> Library | None:
+    try:
+        module = import_module("icu._icu_")
+    except ImportError:  # the platform has no wheel
+        return None
+    return Library(ctypes.CDLL(module.__file__), f"_{module.ICU_VERSION.split('.')[0]}")
+
+
+@cache
+def _of_system() -> Library | None:
+    for file, suffix in (*_SYSTEM_FILES.items(), ("/usr/lib/libicucore.dylib", "")):
+        try:
+            return Library(ctypes.CDLL(file), suffix)
+        except OSError:
+            continue
+    return None
+
+
+def libraries(*, system_first: bool = False) -> Iterator[Library]:
+    """The libraries that this node has."""
+    loaders = (_of_system, _pinned) if system_first else (_pinned, _of_system)
+    return filter(None, (load() for load in loaders))
+
+
+def preferred(*, system_first: bool = False) -> Library:
+    """The first of them. Raises: 0A000."""
+    for library in libraries(system_first=system_first):
+        return library
+    raise QueryError(
+        "this collation takes the library ICU, which this system does not have",
+        "0A000",
+        hint='Install it (Debian: libicu72), or sort by COLLATE "C".',
+    )
+
+
+@cache
+def _collator(library: Library, locale: str) -> ctypes.c_void_p:
+    open_collator = library.function("ucol_open")
+    open_collator.restype = ctypes.c_void_p
+    status = ctypes.c_int(0)
+    collator = ctypes.c_void_p(open_collator(locale.encode(), ctypes.byref(status)))
+    if status.value > 0 or not collator:
+        raise QueryError(f'could not open collator for locale "{locale}"', "22023")
+    return collator
+
+
+def rules_version(library: Library, locale: str) -> str:
+    """The version of the rules of a language, as PostgreSQL writes it. Raises: 22023."""
+    found = (ctypes.c_uint8 * 4)()
+    library.function("ucol_getVersion")(_collator(library, locale), found)
+    numbers = list(found)
+    while len(numbers) > 2 and not numbers[-1]:
+        numbers.pop()
+    return ".".join(map(str, numbers))
+
+
+def _units(text: str) -> bytes:
+    return sliced.joined([piece.encode("utf-16-le") for piece in sliced.slices(text, sliced.PIECE)])
+
+
+def _room(size: int) -> Any:
+    """Memory for a long result. Fresh pages of a map cost nothing until the library writes."""
+    return (ctypes.c_char * size).from_buffer(mmap.mmap(-1, size))
+
+
+def key_function(library: Library, locale: str, *, deterministic: bool) -> Callable[[str], bytes]:
+    """A function from texts to the library's keys, which end with their only zero byte. Raises: 22023.
+
+    `deterministic`: the text's bytes follow.
+    """
+    collator, key_of = _collator(library, locale), library.function("ucol_getSortKey")
+    key_of.argtypes = (ctypes.c_void_p, ctypes.c_char_p, ctypes.c_int32, ctypes.c_char_p, ctypes.c_int32)
+
+    def long_key(text: str) -> bytes:
+        units = _units(text)
+        room, needed = b"", len(units) // 2 * _ROOM_PER_UNIT
+        while needed > len(room):
+            room = _room(needed)
+            needed = on_thread(key_of, collator, units, len(units) // 2, room, len(room))
+        pieces = [bytes(piece) for piece in sliced.slices(memoryview(room)[:needed], sliced.PIECE)]
+        return sliced.joined([*pieces, sliced.encoded(text)] if deterministic else pieces)
+
+    def key(text: str) -> bytes:
+        if len(text) > sliced.SMALL:
+            return long_key(text)
+        units = text.encode("utf-16-le")
+        size = len(units) // 2 * _ROOM_PER_UNIT + 16
+        made = ctypes.create_string_buffer(size)
+        needed = key_of(collator, units, len(units) // 2, made, size)
+        if needed > size:
+            made = ctypes.create_string_buffer(needed)
+            key_of(collator, units, len(units) // 2, made, needed)
+        return made.raw[:needed] + text.encode() if deterministic else made.raw[:needed]
+
+    return key
+
+
+def has_dotless_i(locale: str) -> bool:
+    """Whether a language is Turkish or Azeri. Only these have cases of their own for letters of ASCII."""
+    return locale[:2].lower() in ("tr", "az") and not locale[2:3].isalpha()
+
+
+def case_function(name: str, locale: str) -> Callable[[str], str]:
+    """SQL's `lower`, `upper`, `initcap` or `casefold` by the rules of a language. Raises: 0A000."""
+    forms: dict[str, tuple[str, tuple[Any, ...], Callable[[str], str] | None]] = {
+        "lower": ("u_strToLower", (locale.encode(),), str.lower),
+        "upper": ("u_strToUpper", (locale.encode(),), str.upper),
+        "initcap": ("u_strToTitle", (None, locale.encode()), None),
+        "casefold": ("u_strFoldCase", (int(has_dotless_i(locale)),), str.lower),
+    }
+    symbol, options, of_ascii = forms[name]
+    function, quick = preferred().function(symbol), None if has_dotless_i(locale) else of_ascii
+
+    def changed(text: str) -> str:
+        if quick is not None and text.isascii():
+            return sliced.changed(text, quick)
+        units, status, is_long = _units(text), ctypes.c_int(0), len(text) > sliced.STRETCH
+        size = len(units) * _GROWTH_MAX + 2
+        room = _room(size) if is_long else ctypes.create_string_buffer(size)
+        arguments = room, size // 2, units, len(units) // 2, *options, ctypes.byref(status)
+        count = on_thread(function, *arguments) if is_long else function(*arguments)
+        if status.value > 0:
+            raise QueryError(f"case conversion failed with error {status.value} of ICU", "22023")
+        return sliced.grown(codecs.iterdecode(sliced.slices(memoryview(room)[: 2 * count], sliced.PIECE), "utf-16-le"))
+
+    return changed

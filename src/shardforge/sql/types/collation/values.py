@@ -1,0 +1,108 @@
+"""The keys of values that hold texts. A key is a value of another type, whose usual order is the wanted one.
+
+The key of a text or a document is a bytea. That of an array or a row has the keys of its parts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from types import SimpleNamespace
+from typing import Any, Final, TypeAlias
+
+from shardforge.keys import key_encoder
+from shardforge.letters import folded
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.types import oids
+from shardforge.sql.types.collation.orders import text_key
+from shardforge.sql.types.record import field_types
+from shardforge.sql.types.registry import sort_key
+from shardforge.sql.types.values import Array, Record
+from shardforge.storedtypes import element_of, is_composite
+
+Key: TypeAlias = Callable[[Any], Any]
+
+BYTEA_ARRAY: Final = 1001
+TEXTS: Final = frozenset({oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.CITEXT})
+_document_key: Final = key_encoder([(oids.JSONB, False, False)])
+
+
+def innermost(type_oid: int) -> int:
+    """The type of an array's elements; any other type itself."""
+    return oids.RECORD if type_oid == oids.RECORD_ARRAY else element_of(type_oid) or type_oid
+
+
+def key_type(type_oid: int) -> int:
+    """The type of the keys of a type; 0 if no collation has a say in its order."""
+    inner = innermost(type_oid)
+    if inner in TEXTS or inner == oids.JSONB:
+        return oids.BYTEA if inner == type_oid else BYTEA_ARRAY
+    if inner == oids.RECORD or is_composite(inner):
+        return oids.RECORD if inner == type_oid else oids.RECORD_ARRAY
+    return 0
+
+
+def value_key(order: str, type_oid: int, fields: tuple[str, ...] = ()) -> Key:
+    """A function from values that are not NULL to their keys. `fields`: the order of each field of a row, if known."""
+    if innermost(type_oid) != type_oid:
+        return _of_arrays(value_key(order, innermost(type_oid), fields))
+    if key_type(type_oid) == oids.RECORD:
+        return _of_rows(order, fields)
+    key = text_key(order)
+    if type_oid == oids.BPCHAR:
+        return lambda text: key(text.rstrip(" "))
+    if type_oid == oids.CITEXT:
+        return lambda text: key(folded(text))
+    if type_oid == oids.JSONB:
+        return lambda document: _document_key([SimpleNamespace(value=_with_keys(document.value, key))])
+    return key
+
+
+def comparable(order: str, type_oid: int) -> Key | None:
+    """A function from values to what Python compares in their order; None if it does so with themselves."""
+    if not order:
+        return sort_key(type_oid)
+    key, plain = value_key(order, type_oid), sort_key(key_type(type_oid))
+    return key if plain is None else lambda value: plain(key(value))
+
+
+def keys_in(orders: Sequence[str], types: Sequence[int]) -> Callable[[Sequence[Any]], list[Any]]:
+    """A function from the values of the first of some columns to a list with keys for those that have an order."""
+    keys = [(place, value_key(order, types[place])) for place, order in enumerate(orders) if order]
+
+    def keyed(values: Sequence[Any]) -> list[Any]:
+        found = list(values)
+        for place, key in keys:
+            if place < len(found) and found[place] is not None:
+                found[place] = key(found[place])
+        return found
+
+    return keyed
+
+
+def _of_arrays(key: Key) -> Key:
+    return lambda array: Array(
+        (None if element is None else key(element) for element in each(array.elements)), array.dims, array.lower
+    )
+
+
+def _of_rows(order: str, fields: tuple[str, ...]) -> Key:
+    @lru_cache(maxsize=16)
+    def of_shape(types: tuple[int, ...]) -> Key:
+        given = fields if len(fields) == len(types) else ["" if oid == oids.NAME else order for oid in types]
+        orders = [one if key_type(oid) else "" for one, oid in zip(given, types, strict=True)]
+        keyed = keys_in(orders, types)
+        key_types = tuple(key_type(oid) if one else oid for one, oid in zip(orders, types, strict=True))
+        return lambda row: Record(keyed(row), key_types)
+
+    return lambda row: of_shape(tuple(field_types(row)))(row)
+
+
+def _with_keys(tree: Any, key: Key) -> Any:
+    """A document whose strings have the bytes of their keys as characters."""
+    yield_point()
+    if isinstance(tree, str):
+        return key(tree).decode("latin-1")
+    if isinstance(tree, dict):
+        return {_with_keys(name, key): _with_keys(value, key) for name, value in tree.items()}
+    return [_with_keys(item, key) for item in tree] if isinstance(tree, Sequence) else tree

@@ -1,0 +1,186 @@
+"""The order that most locales of the GNU C library have, from a table that ships with the release. PURE.
+
+A character has weights at four levels: its letter, its accents, its case, and itself. Blanks and punctuation have only
+the last. A key has the weights of the whole text, level by level:
+
+    letters 01 accents 01 <count> cases 01 <count> characters [01 the text's bytes]
+
+The least accents and cases at the end of their level are only counted. The last level tells a text of ASCII, so only
+other texts are appended. The format is FROZEN, because indexes hold it.
+
+PostgreSQL compares by `strcoll`, which differs from the library's own keys. These keys follow `strcoll`: see `_turned`.
+Source: ISO/IEC 14651, as GNU libc 2.36 has it in localedata/locales/iso14651_t1.
+"""
+
+from __future__ import annotations
+
+import gzip
+import re
+from bisect import bisect_left
+from collections.abc import Iterator
+from functools import cache
+from importlib.resources import files
+from itertools import groupby
+from typing import Final
+
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import yield_point
+
+WEIGHTS: Final = "glibc-2.36"
+"""The name of the table and of its order."""
+SEPARATOR: Final = b"\x01"
+LEAST: Final = b"\x02"
+"""The weight of no accent, and of lower case."""
+SKIPPED: Final = b"\xff"
+"""The last level of a character that has no weight there. It makes the positions of the others count."""
+CONTRACTIONS: Final = range(0xD800, 0xE000)
+"""No text has these code points, so they stand for the contractions."""
+UNLISTED: Final = 0x10FFFF
+"""Each byte of a character that the table lacks has the weights of this one."""
+FORWARD, BACKWARD, SIGN, _SEVERAL_SIGNS = "a", "0", "-", "="
+"""The kinds of characters: letters; digits and combining marks; those without an accent's weight; unlisted ones."""
+OVERLOOKING: Final = (b"00a", b"0-a")
+"""The kinds of three characters of which the first one's accent does not count."""
+COUNTS: Final = tuple(SEPARATOR + bytes([byte]) for byte in range(LEAST[0], 255))
+"""The ends of a level, by the number of least weights that they stand for."""
+_BACKWARD_RUN: Final = re.compile(f"[^{FORWARD}]{{2,}}")
+_KIND, _CONTRACTED = 5, 6
+_KEPT_BELOW: Final = 0x20000
+_PIECE: Final = 1024
+
+
+class _Level(dict[int, str]):
+    """One level as a table for `str.translate`, with a character for each byte. It reads a line when that is needed."""
+
+    def __init__(self, lines: list[bytes], field: int) -> None:
+        super().__init__()
+        self._lines = lines
+        self._field = field
+
+    def __missing__(self, code: int) -> str:
+        sought = b"%06x" % code
+        line = self._lines[bisect_left(self._lines, sought)]
+        if code != UNLISTED and line.startswith(sought):
+            found = _field(line, self._field).decode("latin-1")
+        elif self._field == _KIND:
+            found = _SEVERAL_SIGNS
+        else:
+            found = _field(self._lines[-1], self._field).decode("latin-1") * len(chr(code).encode())
+        if code < _KEPT_BELOW:
+            self[code] = found
+        return found
+
+    def of_ascii(self) -> bytes:
+        """The level as a table for `bytes.translate`."""
+        return bytes(ord(self[code] or "\0") for code in range(128)).ljust(256, b"\0")
+
+
+def _field(line: bytes, place: int) -> bytes:
+    return bytes.fromhex(line.split(b"\t")[place].decode())
+
+
+class Weights:
+    """The table. A line has a code point, its four levels, its kind, and the characters of a contraction, in hex."""
+
+    def __init__(self, lines: list[bytes]) -> None:
+        self._levels = letters, _, cases, characters, kinds = [_Level(lines, field) for field in range(1, _CONTRACTED)]
+        self.letters, self.cases, self.characters = letters.of_ascii(), cases.of_ascii(), characters.of_ascii()
+        self.kinds = kinds.of_ascii()
+        self.signs = bytes(code for code in range(128) if not letters[code])
+        """The characters of ASCII that have only the last level."""
+        self._ascii = bytes.maketrans(self.characters[:128], bytes(range(128)))
+        start, stop = (bisect_left(lines, b"%06x" % code) for code in (CONTRACTIONS.start, CONTRACTIONS.stop))
+        self._codes = codes = {_field(line, _CONTRACTED).decode(): chr(int(line[:6], 16)) for line in lines[start:stop]}
+        self._contraction = _any_of(sorted(codes, reverse=True))
+        self._may_contract = re.compile(f"[{''.join(sorted({one[1] for one in codes}))}]").search
+        changing = [one for one, code in codes.items() if one[2:] or one.translate(letters) != code.translate(letters)]
+        self._open_ends = "".join({character for one in changing for character in one[:-1]})
+        """The characters whose letter may depend on what follows them."""
+
+    def key(self, text: str) -> bytes:
+        """The sort key of a text."""
+        if text.isascii() and len(text) < len(COUNTS):
+            data = text.encode()
+            letters, kinds = data.translate(self.letters, self.signs), data.translate(self.kinds)
+            cases, count = data.translate(self.cases, self.signs).rstrip(LEAST), len(letters)
+            accents = COUNTS[count - kinds.count(OVERLOOKING[0]) - kinds.count(OVERLOOKING[1])]
+            characters = data.translate(self.characters)
+            return b"".join((letters, SEPARATOR, accents, cases, COUNTS[count - len(cases)], characters))
+        if len(text) <= _PIECE:
+            letters, accents, cases, characters = self._weighed(text)
+        else:
+            levels = zip(*map(self._weighed, self._pieces(text)), strict=True)
+            letters, accents, cases, characters = map(sliced.joined, levels)
+        found = [letters, SEPARATOR, *_counted(accents), *_counted(cases), sliced.right_stripped(characters, SKIPPED)]
+        return sliced.joined(found if text.isascii() else [*found, SEPARATOR, sliced.encoded(text)])
+
+    def text(self, key: bytes) -> str:
+        """The text that has a key."""
+        levels = key.split(SEPARATOR, 4)
+        return (levels[4] if len(levels) > 4 else levels[3].lstrip(b"\xff")[1:].translate(self._ascii)).decode()
+
+    def beginning(self, prefix: str) -> bytes:
+        """The bytes that begin the key of every text with a prefix."""
+        return self._weighed(prefix.rstrip(self._open_ends))[0]
+
+    def _weighed(self, text: str) -> list[bytes]:
+        if self._may_contract(text):
+            text = self._contraction.sub(lambda found: self._codes[found[0]], text)
+        letters, accents, cases, characters, kinds = self._levels
+        levels = (text, letters), (_turned(text, text.translate(kinds)), accents), (text, cases), (text, characters)
+        return [one.translate(level).encode("latin-1") for one, level in levels]
+
+    def _pieces(self, text: str) -> Iterator[str]:
+        """The text in pieces, none of which ends amid a contraction."""
+        start, longest = 0, max(map(len, self._codes))
+        while start < len(text):
+            yield_point()
+            end = start + _PIECE
+            if self._may_contract(text, end - longest, end + longest):
+                found = self._contraction.finditer(text, start, end + longest)
+                end = max([end, *(one.end() for one in found if one.start() < end)])
+            yield text[start:end]
+            start = end
+
+
+def _turned(text: str, kinds: str) -> str:
+    """The characters in the order in which their accents count: all but letters go backwards.
+
+    Where a letter follows such a run, `strcoll` overlooks the last but one of it. So "10 a" comes before "10, a".
+    """
+    for run in reversed(list(_BACKWARD_RUN.finditer(kinds))) if BACKWARD in kinds else ():
+        start, end = run.span()
+        turned = text[start:end][::-1]
+        if end < len(kinds) and kinds[end - 1] != _SEVERAL_SIGNS:
+            turned = turned[0] + turned[2:]
+        text = text[:start] + turned + text[end:]
+    return text
+
+
+def _counted(level: bytes) -> tuple[bytes, bytes]:
+    """A level without the least weights at its end, and their number."""
+    kept = sliced.right_stripped(level, LEAST)
+    full, rest = divmod(len(level) - len(kept), len(COUNTS))
+    return kept, SEPARATOR + b"\xff" * full + COUNTS[rest][1:]
+
+
+def _any_of(texts: list[str]) -> re.Pattern[str]:
+    """A pattern that tries sorted texts in their order. It compares each first character only once."""
+    groups = groupby(texts, lambda text: text[0])
+    return re.compile("|".join(f"{first}(?:{'|'.join(text[1:] for text in group)})" for first, group in groups))
+
+
+@cache
+def weights() -> Weights:
+    """The table, which is read when it is first needed."""
+    return Weights(gzip.decompress(_file("tsv.gz")).split(b"\n"))
+
+
+@cache
+def served_locales() -> frozenset[str]:
+    """The locales of the C library that have this order, such as `de_DE`."""
+    return frozenset(_file("locales").decode().split())
+
+
+def _file(ending: str) -> bytes:
+    return files("shardforge.sql.types.collation").joinpath(f"{WEIGHTS}.{ending}").read_bytes()
