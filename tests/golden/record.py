@@ -1,6 +1,6 @@
 """PostgreSQL's answers to a script, as data.
 
-    python -m tests.golden.record "host=... user=..." script.sql > answers.jsonl
+    python -m tests.golden.record "host=... user=..." script.sql [LC_COLLATE] > answers.jsonl
 
 The statements stand between lines of `---`. They run one after the other in a database of their own.
 """
@@ -38,11 +38,11 @@ def answer(connection: psycopg.Connection[Any], sql: str, notices: list[str]) ->
     return found
 
 
-def main(dsn: str, script: Path) -> None:
+def main(dsn: str, script: Path, collate: str = "C") -> None:
     """Print one answer a line."""
     with psycopg.connect(f"{dsn} dbname=postgres", autocommit=True) as owner:
         owner.execute(f"DROP DATABASE IF EXISTS {DATABASE}")
-        owner.execute(f"CREATE DATABASE {DATABASE} TEMPLATE template0 LC_COLLATE 'C' LC_CTYPE 'C.UTF-8'")
+        owner.execute(f"CREATE DATABASE {DATABASE} TEMPLATE template0 LC_COLLATE '{collate}' LC_CTYPE 'C.UTF-8'")
         with psycopg.connect(f"{dsn} dbname={DATABASE}", autocommit=True) as connection:
             notices: list[str] = []
             connection.add_notice_handler(lambda n: notices.append(f"{n.severity}: {n.message_primary}"))
@@ -53,4 +53,4 @@ def main(dsn: str, script: Path) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], Path(sys.argv[2]))
+    main(sys.argv[1], Path(sys.argv[2]), *sys.argv[3:])

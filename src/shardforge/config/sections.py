@@ -299,6 +299,9 @@ class SqlConfig:
         "So many sessions of superusers get in although others have used up max_connections.",
         SYSTEM,
     )
+    initial_locale: str = key(
+        "", values.text, "a locale such as en_US.UTF-8", "The locale of a new cluster's databases. Empty: byte order."
+    )
     statement_cache_size: int = key(
         1000, values.integer(0, 100_000), "an integer from 0 to 100000", "How many statements keep their plans."
     )

@@ -21,7 +21,7 @@ from shardforge.adapters.upstreams import LibpqUpstreams
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
-from shardforge.config import Config
+from shardforge.config import Config, ConfigError
 from shardforge.config.live import LiveConfig
 from shardforge.config.loading import first_password
 from shardforge.ids import NodeId
@@ -57,6 +57,7 @@ from shardforge.shard.calls import Method
 from shardforge.shard.files import Shelf
 from shardforge.shard.host import FilesOf, Host
 from shardforge.shard.services import ShardServices
+from shardforge.sql.catalog.collations import libc_order
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
 from shardforge.storage.process_folders import require_whole
@@ -198,6 +199,8 @@ class Node:
         self._blocking = ThreadBlocking()
         self._reloader = reloader = Reloader(self.live, self._source, self._address, self.clock)
         first_password(config.security)  # a file that cannot be read is told at once
+        if libc_order(config.sql.initial_locale or "C") is None:
+            raise ConfigError(f"sql.initial_locale {config.sql.initial_locale}: expected a locale such as en_US.UTF-8")
         known = local.open_known()
         if self._siblings is None and local.directory is not None:
             require_whole(local.directory.path)

@@ -92,7 +92,9 @@ class ServingTerm:
         host, store = services.host, await join_store(services, config)
         host.damaged()  # what was met just now counts from the first statement on
         try:
-            catalog = await CatalogStore.open(store, virtual_tables(), default_sharding=config.sharding.strategy)
+            catalog = await CatalogStore.open(
+                store, virtual_tables(), default_sharding=config.sharding.strategy, locale=config.sql.initial_locale
+            )
         except BaseException:
             await store.end()
             raise

@@ -70,6 +70,7 @@ DOORS = {
         "sql/bulk/texts.py",
         "sql/bulk/tuples.py",
         "sql/types/contrib/vector.py",
+        "sql/types/collation/columns.py",
         "sql/types/contrib/vector_math.py",
         "sql/types/contrib/vector_metrics.py",
         "sql/vectors/entries.py",
@@ -106,6 +107,7 @@ DOORS = {
         "sql/columnar/sharing.py",
         "sql/columnar/table_copy.py",
         "sql/session/copy/columns.py",
+        "sql/types/collation/columns.py",
         "storage/rows/key_order.py",
         "storage/sst/long_scans.py",
         "storage/sst/pairs.py",
@@ -168,7 +170,7 @@ NOT_RENUMBERED = {
     " settings standard_body library version comment",
     "Cast": "context method",
     "Column": "id name typmod not_null identity dropped hidden missing",
-    "IndexColumn": "column_id descending nulls_first operator_class sort_keys",
+    "IndexColumn": "column_id descending nulls_first operator_class sort_keys order",
     "Index": "name columns unique primary state constraint include method options comment deferrable exclusion"
     " initially_deferred declared_primary nulls_not_distinct clustered replica_identity",
     "ForeignKey": "name columns target_columns on_delete on_update match_full deferrable initially_deferred validated"
@@ -181,7 +183,7 @@ NOT_RENUMBERED = {
     "PartitionBound": "text default keys lower upper modulus remainder",
     "Table": "name sharding version comment column_comments temporary_session epoch options constraint_comments"
     " row_estimate on_commit unlogged replica_identity foreign_keys_off populated row_security forces_row_security"
-    " truncated_epoch written_epoch",
+    " truncated_epoch written_epoch text_order",
     "Publication": "name all_tables actions via_root version comment",
     "Subscription": " ".join(named_objects.Subscription.__struct_fields__),  # none is restored
     "View": "name version search_path comment column_comments temporary_session options check_option extension"
@@ -198,10 +200,10 @@ NOT_RENUMBERED = {
     "SearchMapping": "token",
     "SearchConfiguration": "name version comment",
     "SearchDictionary": "name template options files version comment",
-    "Collation": "name provider locale ctype deterministic encoding library version comment",
+    "Collation": "name provider locale ctype deterministic encoding library order version comment",
     "ExtendedStatistics": "name columns kinds target version comment",
     "Schema": "name comment temporary_session temporary_start",
-    "Database": "name comment ctype template closed",
+    "Database": "name comment ctype collate provider locale text_order template closed",
     "Role": "name superuser login create_database create_role inherit verifier connection_limit settings comment"
     " replication bypass_rls valid_until checked",
 }

@@ -21,10 +21,11 @@ from shardforge.sql.functions.arrays import basic as arrays
 from shardforge.sql.functions.contrib import fuzzystrmatch, hstore, intarray, pgcrypto, pgp
 from shardforge.sql.functions.json import build
 from shardforge.sql.functions.numbers import number_format
-from shardforge.sql.functions.strings import collators, encoding, normalization, text, text_format
+from shardforge.sql.functions.strings import encoding, normalization, text, text_format
 from shardforge.sql.functions.strings import like as pattern
 from shardforge.sql.types import array, binary, money, numeric, oids, record
 from shardforge.sql.types.bits import bits_to_bytes, parse_bits
+from shardforge.sql.types.collation.orders import text_key
 from shardforge.sql.types.contrib.hstore import format_hstore, hstore_of
 from shardforge.sql.types.datetime.tokens import tokenize
 from shardforge.sql.types.json.codecs import ordered_object
@@ -161,7 +162,7 @@ def test_libraries_that_let_the_interpreter_go_run_on_a_thread(
 ) -> None:
     assert pgcrypto.digest(LONG.encode(), "sha256") == hashlib.sha256(LONG.encode()).digest()
     assert pacer.threads == 1
-    key = collators.collation_key("en")
+    key = text_key("en")
     texts = ["äb" * 20, "\ufdfa" * 20]  # the second one's key is longer than the first guess
     expected = list(map(key, texts))
     monkeypatch.setattr(sliced, "SMALL", 10)

@@ -25,7 +25,7 @@ from shardforge.sql.bind.tree import (
     Param,
     WindowCall,
 )
-from shardforge.sql.catalog.collations import locale_of
+from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.parse import char_position
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
@@ -62,7 +62,7 @@ class Shared:
         self.input_collation = "" if env.variables is None else env.variables.collation
         """The collation of the parameters and variables of a routine's body."""
         self.by_language = bool(self.input_collation)
-        """Whether a text is met whose order is that of a language."""
+        """Whether COLLATE is met, or a text that has the order of a language by a collation of its own."""
         self.silent = 0
         """A depth above 0 while stored text is bound, whose locations mean nothing to the client."""
 
@@ -113,7 +113,7 @@ class Shared:
     def collate(self, column: ColumnId, collation: str) -> None:
         """Note the collation of a table's column."""
         self.collations[column] = collation
-        self.by_language = self.by_language or locale_of(collation) is not None
+        self.by_language = self.by_language or bool(order_of(collation))
 
     def field_collation(self, field: FieldSelect) -> str:
         """The collation of a field of a table's row, or of a composite value."""

@@ -44,7 +44,7 @@ def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
         except RecursionError:
             raise too_deep() from None
         check_parameters(shared)
-        return ordered(bound, shared)  # type: ignore[no-any-return]  # a statement of the same kind
+        return ordered(bound, shared)
 
 
 def check_parameters(shared: Shared) -> None:
@@ -87,4 +87,4 @@ def bind_value(node: Node, env: BindEnvironment) -> Expression | None:
         bound = bind_in(scope, node, "select")
         if scope.aggregates or scope.windows or scope.has_srf or has(bound, Subquery):
             return None
-        return ordered(resolve_unknown(scope, bound, None), shared)  # type: ignore[no-any-return]
+        return ordered(resolve_unknown(scope, bound, None), shared)

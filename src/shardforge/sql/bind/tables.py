@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from shardforge.errors import unsupported
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import (
@@ -22,7 +21,6 @@ from shardforge.sql.bind.query.from_items import ROW_KEY, TABLE_OID, Pairs, Rela
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Shared, Visible
 from shardforge.sql.bind.tree import (
     Collated,
-    CollationKey,
     ColumnId,
     ColumnRef,
     Const,
@@ -31,7 +29,7 @@ from shardforge.sql.bind.tree import (
     Relation,
     Values,
 )
-from shardforge.sql.bind.walk import has, references, rewrite
+from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import domain_default
@@ -163,8 +161,8 @@ def _generated(shared: Shared, table: Table, column: Column, ids: Mapping[int, C
     value = assign(Scope(shared), column, bind_stored(shared, column.generated, table, ids, "generated"), None)
     if not (column.virtual and column.collation):
         return value
-    shared.collate(ids[column.id], column.collation)
-    return Collated(value, column.collation, value.type, value.typmod)
+    shared.by_language = True
+    return Collated(value, column.collation, value.type, value.typmod, explicit=False)
 
 
 def with_virtual_columns(
@@ -274,21 +272,12 @@ def bind_index_parts(
     for index in table.indexes:
         if any(part.expression is not None for part in index.columns):
             expressions[index.id] = tuple(
-                None
-                if part.expression is None
-                else _uncollated(bind_stored(shared, part.expression, table, ids, "index"))
+                None if part.expression is None else bind_stored(shared, part.expression, table, ids, "index")
                 for part in index.columns
             )
         if index.predicate is not None:
-            predicate = bind_stored_condition(shared, index.predicate, table, ids, "index_predicate")
-            predicates[index.id] = _uncollated(predicate)
+            predicates[index.id] = bind_stored_condition(shared, index.predicate, table, ids, "index_predicate")
     return expressions, predicates
-
-
-def _uncollated(expression: Expression) -> Expression:
-    """An index's expression without COLLATE, which changes nothing there: CREATE INDEX admits byte order only."""
-    made: Expression = rewrite(expression, lambda part: _uncollated(part.arg) if type(part) is Collated else None)
-    return made
 
 
 # ---------------------------------------------------------------- for DDL and index builds
@@ -310,22 +299,20 @@ def bind_table_expression(
     shared.silent += stored
     node = parse_expression(expression) if isinstance(expression, str) else expression
     written = resolve_unknown(scope, bind_in(scope, node, clause), None)
-    bound: Expression = ordered(written, shared)
-    # A check is ordered with the statement that it is bound in. Other definitions are evaluated on their own.
-    if not stored and not (as_text and clause == "check") and has(bound, CollationKey):
-        raise unsupported("the order of a language in a definition")
+    bound = ordered(written, shared, table)
     return written if as_text else bound
 
 
 def bind_default(expression: str | Node, column: Column, env: BindEnvironment) -> Expression:
     """Stored text, or a node of the statement, as a column's default, cast as an assignment."""
     shared = Shared(env)
-    return ordered(_bind_default(shared, expression, column), shared)  # type: ignore[no-any-return]
+    written = _bind_default(shared, expression, column)
+    bound = ordered(written, shared)
+    return written if env.keep_conversions else bound
 
 
 def bind_generated(column: Column, table: Table, env: BindEnvironment) -> Expression:
     """The value of a generated column, cast as an assignment; the ids of its ColumnRefs are attnums."""
     shared = Shared(env)
     ids = {own.id: ColumnId(own.id) for own in (*table.columns, column)}
-    bound: Expression = ordered(_generated(shared, table, column, ids), shared)
-    return bound
+    return ordered(_generated(shared, table, column, ids), shared, table)

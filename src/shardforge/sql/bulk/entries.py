@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Mapping, Sequence
 from itertools import groupby
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 import numpy as np
@@ -17,9 +17,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from shardforge import keys
-from shardforge.keys import KeyColumn
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
+from shardforge.sql.types.collation.columns import column_keys
+from shardforge.sql.types.collation.values import key_type, value_key
 from shardforge.storage.rows.rowblocks import Column, Mask, of_matrix
 from shardforge.storage.rows.valuecodec import fixed, variable
 from shardforge.storedtypes import kind_of
@@ -56,8 +57,37 @@ def python_values(column: Column, oid: int) -> list[Any]:
     return values
 
 
-def _encoded(column: Column, oid: int, *, descending: bool, nulls_first: bool) -> Part:
+class KeyPart(NamedTuple):
+    """A column of a table as a part of keys."""
+
+    attnum: int
+    oid: int
+    descending: bool = False
+    nulls_first: bool = True
+    order: str = ""
+
+
+def parts_of(table: Table, index: Index) -> list[KeyPart]:
+    """The columns of an index without expressions."""
+    return [
+        KeyPart(one.column_id, column_of(table, one.column_id).type_oid, one.descending, one.nulls_first, one.order)
+        for one in index.columns
+    ]
+
+
+def _keyed_values(block: Mapping[int, Column], part: KeyPart) -> tuple[list[Any], int]:
+    """A column's values, or their sort keys if it has an order; and the type of these."""
+    values = python_values(block[part.attnum], part.oid)
+    if not part.order:
+        return values, part.oid
+    key = value_key(part.order, part.oid)
+    return [None if value is None else key(value) for value in values], key_type(part.oid)
+
+
+def _encoded(block: Mapping[int, Column], part: KeyPart) -> Part:
     """One key column of all rows."""
+    attnum, oid, descending, nulls_first, order = part
+    column = block[attnum]
     kind, values = kind_of(oid), column.values
     found: Part
     if kind in _WORDS:
@@ -68,10 +98,13 @@ def _encoded(column: Column, oid: int, *, descending: bool, nulls_first: bool) -
     elif kind in _TEXTS and not descending:  # no text has a zero byte, which would be written otherwise
         if kind == "bpchar":
             values = pc.utf8_rtrim(values.cast(pa.string()), " ").cast(pa.binary())
+        if order:
+            values = pc.replace_substring(column_keys(values, order), b"\0", b"\0\xff")
         found = pc.binary_join_element_wise(b"\x02", values, b"\0\0", b"")
     else:
+        keyed, oid = _keyed_values(block, part)
         encode = keys.key_encoder([(oid, descending, nulls_first)])
-        return pa.array([encode((value,)) for value in python_values(column, oid)], pa.binary())
+        return pa.array([encode((value,)) for value in keyed], pa.binary())
     if column.nulls is None:
         return found
     return pc.if_else(pa.array(column.nulls), b"\x01" if nulls_first else b"\x03", _array(found))
@@ -107,11 +140,9 @@ class EntryMaker:
         self._space = space = IndexSpace(table, index)
         self._index = index
         self._ids = [part.column_id for part in index.columns]
-        primary = table.indexes[0]
-        self._primary = IndexSpace(table, primary).columns
-        self._primary_ids = [part.column_id for part in primary.columns]
+        self._own, self._primary = parts_of(table, index), parts_of(table, table.indexes[0])
         self._place = _pack_place(table.storage_id or table.id, index.number)
-        self._shard_oids = [column_of(table, attnum).type_oid for attnum in space.shard_key]
+        self._shard = [KeyPart(attnum, column_of(table, attnum).type_oid) for attnum in space.shard_key]
 
     def keys(self, block: Mapping[int, Column], count: int) -> tuple[pa.Array, Mask | None]:
         """The key of each row's entry, and which of them must not be another's; None: all."""
@@ -131,34 +162,26 @@ class EntryMaker:
         return keys, row_keys, unique
 
     def _keys(self, block: Mapping[int, Column], count: int, *, with_primary: bool) -> pa.Array:
-        columns = list(zip(self._ids, self._space.columns, strict=True))
-        placing = columns
-        if with_primary:
-            columns = columns + list(zip(self._primary_ids, self._primary, strict=True))
+        placing = self._own
+        columns = placing + self._primary if with_primary else placing
         kind, place = self._space.kind, self._place
         if kind == "colocated":
-            shard = list(zip(self._space.shard_key, self._shard_oids, strict=True))
-            canonical, hashes = _hashed(block, shard, count)
+            canonical, hashes = _hashed(block, self._shard, count)
             leading = set(self._space.shard_key)
             head: list[Part] = [b"g", _bytes_of(hashes), canonical, place]
             # Of the primary key behind a plural entry all columns are kept, as `IndexSpace` does.
-            columns = [c for at, c in enumerate(columns) if at >= len(placing) or c[0] not in leading]
+            columns = [c for at, c in enumerate(columns) if at >= len(placing) or c.attnum not in leading]
         elif kind == "range":
             head = [b"r" + place]
         else:
-            _, hashes = _hashed(block, [(column, oid) for column, (oid, _, _) in placing], count)
+            _, hashes = _hashed(block, placing, count)
             head = [b"h", _bytes_of(hashes >> np.uint16(10)), place]
-        return _joined([*head, *(_key_column(block[column], key) for column, key in columns)], count)
+        return _joined([*head, *(_encoded(block, column) for column in columns)], count)
 
 
-def joined_columns(block: Mapping[int, Column], columns: Sequence[tuple[int, KeyColumn]], count: int) -> pa.Array:
+def joined_columns(block: Mapping[int, Column], columns: Sequence[KeyPart], count: int) -> pa.Array:
     """Some columns of each row as they stand in keys."""
-    return _joined([_key_column(block[column], key) for column, key in columns], count)
-
-
-def _key_column(column: Column, key: KeyColumn) -> Part:
-    oid, descending, nulls_first = key
-    return _encoded(column, oid, descending=descending, nulls_first=nulls_first)
+    return _joined([_encoded(block, column) for column in columns], count)
 
 
 def _bytes_of(numbers: npt.NDArray[Any]) -> Part:
@@ -166,16 +189,16 @@ def _bytes_of(numbers: npt.NDArray[Any]) -> Part:
 
 
 def _hashed(
-    block: Mapping[int, Column], columns: Sequence[tuple[int, int]], count: int
+    block: Mapping[int, Column], columns: Sequence[KeyPart], count: int
 ) -> tuple[pa.Array, npt.NDArray[np.uint16]]:
     """The canonical bytes of some columns of each row, and their frozen 16-bit hash."""
-    if all(kind_of(oid) != "numeric" for _, oid in columns):
-        parts = [_encoded(block[column], oid, descending=False, nulls_first=True) for column, oid in columns]
+    if all(kind_of(column.oid) != "numeric" for column in columns):
+        parts = [_encoded(block, column._replace(descending=False, nulls_first=True)) for column in columns]
         canonical = _joined(parts, count)
         found = canonical.to_pylist()
     else:
-        oids = [oid for _, oid in columns]
-        rows = zip(*(python_values(block[column], oid) for column, oid in columns), strict=True)
+        values, oids = zip(*(_keyed_values(block, column) for column in columns), strict=True)
+        rows = zip(*values, strict=True)
         found = list(map(keys.hash_input(oids), rows))
         canonical = pa.array(found, pa.binary())
     spread = np.fromiter(map(crc32, found), np.uint64, count) * np.uint64(_SPREAD) & np.uint64(0xFFFF_FFFF)

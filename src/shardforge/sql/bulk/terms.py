@@ -11,7 +11,7 @@ from collections.abc import Mapping
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from shardforge.sql.bulk.entries import EntryMaker, joined_columns, python_values
+from shardforge.sql.bulk.entries import EntryMaker, joined_columns, parts_of, python_values
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
 from shardforge.sql.catalog.operator_classes import term_classes
@@ -27,10 +27,7 @@ class TermMaker:
         self._oids = [column_of(table, column).type_oid for column in self._ids]
         self._terms = [term_class(name, oid).terms for name, oid in term_classes(index)]
         self._head = IndexSpace(table, index).unique_key
-        primary = table.indexes[0]
-        self._primary = list(
-            zip((part.column_id for part in primary.columns), IndexSpace(table, primary).columns, strict=True)
-        )
+        self._primary = parts_of(table, table.indexes[0])
 
     def entries(self, block: Mapping[int, Column], row_keys: pa.Array) -> tuple[pa.Array, pa.Array, Mask]:
         """The keys of all entries, what they hold, and a mask that lets them come again."""

@@ -1,4 +1,4 @@
-"""The collations that exist from the beginning: byte order, and the order of a language by the library ICU.
+"""The collations that exist from the beginning: their names, and the order of each (`types.collation`).
 
 A column keeps the name of such a collation. Of one that somebody has made it keeps a *reference*, with all that never
 changes of it: `16500:d:de` is number 16500, deterministic, and has the order of German.
@@ -10,8 +10,12 @@ import re
 from functools import cache
 from typing import Final
 
+from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.functions.strings.collators import NONDETERMINISTIC
+from shardforge.sql.types import oids
+from shardforge.sql.types.collation.orders import FOR_LIBC, NONDETERMINISTIC, is_deterministic
+from shardforge.sql.types.collation.values import BYTEA_ARRAY, innermost, key_type
+from shardforge.sql.types.collation.weights import WEIGHTS, served_locales
 
 UTF8: Final = 6
 """The number of the encoding in pg_collation."""
@@ -20,10 +24,15 @@ BYTE_ORDER: Final = (
     (100, "default", "d", -1, None),
     (950, "C", "c", -1, "C"),
     (951, "POSIX", "c", -1, "POSIX"),
+    (811, "pg_c_utf8", "b", UTF8, "C.UTF-8"),
     (12340, "ucs_basic", "c", UTF8, "C"),
     (12341, "C.utf8", "c", UTF8, "C.utf8"),
 )
 BYTE_ORDERS: Final = frozenset(name for _, name, *_ in BYTE_ORDER)
+PROVIDERS: Final = {"libc": "c", "icu": "i", "builtin": "b"}
+NEWER: Final = {963: 16, 811: 17}
+"""The versions of PostgreSQL that have brought `unicode` and `pg_c_utf8`, by their oids."""
+_LIBC_LOCALE: Final = re.compile(r"(\w+)(?:\.(?i:utf-?8))?")
 _FIRST_OF_ICU: Final = 12342
 _SUFFIX: Final = "-x-icu"
 _FIRST_OF_LIBC: Final = 7000
@@ -36,7 +45,8 @@ _REFERENCE: Final = re.compile(r"(\d+):([dn]):(.*)")
 @cache
 def icu_collations() -> dict[str, tuple[int, str]]:
     """(oid, locale) of those that order by a language, by name."""
-    return {locale + _SUFFIX: (oid, locale) for oid, locale in enumerate(pgdata.icu_locales(), _FIRST_OF_ICU)}
+    found = {locale + _SUFFIX: (oid, locale) for oid, locale in enumerate(pgdata.icu_locales(), _FIRST_OF_ICU)}
+    return found | {"unicode": (963, "und")}
 
 
 @cache
@@ -73,9 +83,9 @@ def exists(name: str) -> bool:
     return name in _oids()
 
 
-def reference(oid: int, locale: str, *, deterministic: bool) -> str:
-    """The reference to a collation that a column stores. `locale` is "" for byte order."""
-    return f"{oid}:{'d' if deterministic else 'n'}:{locale}"
+def reference(oid: int, order: str, *, deterministic: bool) -> str:
+    """The reference to a collation that a column stores."""
+    return f"{oid}:{'d' if deterministic else 'n'}:{order}"
 
 
 def own_oid(name: str) -> int:
@@ -91,18 +101,54 @@ def renumbered(name: str, oid: int) -> str:
 
 def is_nondeterministic(name: str) -> bool:
     """Whether different texts may be equal: whether a collation is not deterministic."""
-    return (locale_of(name) or "").startswith(NONDETERMINISTIC)
+    return not is_deterministic(order_of(name))
 
 
-def locale_of(name: str) -> str | None:
-    """The language whose order a collation has; None for byte order."""
+def order_of(name: str, default: str = "") -> str:
+    """The order of a collation. `default` is the database's."""
+    if name in ("", "default"):
+        return default
     own = _REFERENCE.fullmatch(name)
     if own is not None:
-        return (NONDETERMINISTIC + own[3] if own[2] == "n" else own[3]) or None
-    if not name or name in BYTE_ORDERS:
-        return None
-    known = _languages().get(name)
-    return None if known is None else known[1]
+        return NONDETERMINISTIC + own[3] if own[2] == "n" else own[3]
+    if name in BYTE_ORDERS:
+        return ""
+    return icu_collations()[name][1] if name in icu_collations() else libc_order(name) or ""
+
+
+def former_order_of(name: str) -> str:
+    """The order that a collation had up to release 0.3.0, where all locales of the C library had ICU's."""
+    return libc_collations()[name][1] if name and name in libc_collations() else order_of(name)
+
+
+def column_order(collation: str, type_oid: int, default: str) -> str:
+    """The order in which keys hold a column; "" for rows, and under a nondeterministic collation."""
+    if key_type(type_oid) not in (oids.BYTEA, BYTEA_ARRAY):
+        return ""
+    if not collation and innermost(type_oid) == oids.NAME:
+        return ""
+    order = order_of(collation, default) if collatable(type_oid) else default
+    return order if is_deterministic(order) else ""
+
+
+def libc_order(locale: str) -> str | None:
+    """The order of a locale of the C library; None if there is no such locale for UTF-8."""
+    parts = _LIBC_LOCALE.fullmatch(locale)
+    name = "" if parts is None else parts[1]
+    if name in ("C", "POSIX"):
+        return ""
+    if name in served_locales():
+        return WEIGHTS
+    return FOR_LIBC + libc_collations()[name][1] if name in libc_collations() else None
+
+
+def builtin_locale(name: str) -> str:
+    """The usual spelling of a locale of the builtin provider. All have byte order. Raises: 42809, 0A000."""
+    if name == "PG_UNICODE_FAST":
+        raise unsupported(f'locale "{name}"', hint="C.UTF-8 has the same order.")
+    if name not in ("C", "C.UTF-8", "C.UTF8"):
+        raise QueryError(f'invalid locale name "{name}" for builtin provider', "42809")
+    return name.replace("UTF8", "UTF-8")
 
 
 def collatable(type_oid: int) -> bool:

@@ -242,6 +242,9 @@ class Table(msgspec.Struct, frozen=True):
     """The last epoch whose transaction has also changed rows while the table was published."""
     readable_from: dict[int, int] = {}
     """The oldest snapshot that sees all of its storage and of each index, by their numbers (`sharing.readability`)."""
+    text_order: str | None = None
+    """The default order of texts in its stored expressions, which is its database's. None is byte order with the
+    collations of release 0.3.0: the C library's names have ICU's order, and no collation changes `upper` or `lower`."""
 
     @property
     def is_view(self) -> bool:
@@ -542,6 +545,12 @@ class Database(msgspec.Struct, frozen=True):
     """Whether nobody can connect."""
     settings: dict[int, dict[str, str]] = {}
     """The initial settings of sessions in this database, by role; 0 stands for all roles."""
+    collate: str = "C"
+    provider: str = "c"
+    locale: str = ""
+    """Its LC_COLLATE, the provider of its default collation, and the locale of ICU or of the builtin provider."""
+    text_order: str = ""
+    """The order that follows from these (`types.collation.orders`)."""
 
     @property
     def postgresql_version(self) -> int:

@@ -22,7 +22,9 @@ class IndexColumn(msgspec.Struct, frozen=True):
     collation: str = ""
     """The collation, when it differs from the column's."""
     sort_keys: str = ""
-    """The key format under a nondeterministic collation (`collators.index_keys`); "" for plain texts."""
+    """The recorded order of a nondeterministic collation, whose keys stand for the texts; else ""."""
+    order: str = ""
+    """The recorded order of a deterministic collation (`types.collation.orders`); "" for byte order."""
 
 
 TERM_TYPES: Final = frozenset({1007, 3614, 14300, 14600})

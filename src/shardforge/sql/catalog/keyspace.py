@@ -6,6 +6,7 @@
 
 The primary index holds the rows; an entry of another holds the row's key. An entry of an index that is not unique, or
 that has a NULL in a unique one, ends with the primary key. PURE.
+A column with an `order` holds the sort key of its text. Callers give texts, and the shard key stays as it is.
 
 Reading a whole colocated table means reading everything with a shard key and keeping what is the table's: `owns` tells.
 """
@@ -26,7 +27,8 @@ from shardforge.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end,
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
-from shardforge.storage.rows.key_columns import forms_of
+from shardforge.sql.types.collation.values import key_type, keys_in
+from shardforge.storage.rows.key_columns import SORT_KEY, forms_of
 from shardforge.storedtypes import kind_of
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
@@ -51,6 +53,12 @@ class Limit(NamedTuple):
     """The values of the following columns, which have the same direction. None of them is NULL."""
 
 
+class Beginning(NamedTuple):
+    """The value of a limit that stands for all texts whose sort keys begin with these bytes, none of which is zero."""
+
+    key: bytes
+
+
 def column_of(table: Table, attnum: int) -> Column:
     """The table's column with that id."""
     for column in table.columns:
@@ -65,7 +73,7 @@ def storage_number(table: Table) -> int:
 
 
 _BYTEA: Final = 17
-_TERM_COLUMNS: Final = ((21, False, False), (_BYTEA, False, False))
+_TERM_PARTS: Final = (IndexColumn(0, type_oid=21), IndexColumn(0, type_oid=_BYTEA))
 """The key columns of an inverted index: the number of the indexed column, and the term."""
 
 
@@ -73,21 +81,17 @@ def _key_type(table: Table, part: IndexColumn) -> int:
     """The type of what keys have of a column."""
     if part.sort_keys:
         return _BYTEA
+    return key_type(_value_type(table, part)) if part.order else _value_type(table, part)
+
+
+def _value_type(table: Table, part: IndexColumn) -> int:
     return part.type_oid if part.column_id == 0 else column_of(table, part.column_id).type_oid
 
 
 def key_columns(table: Table, index: Index) -> list[KeyColumn]:
     """(type, descending, nulls first) of each index column."""
-    if index.inverted:
-        return list(_TERM_COLUMNS)
-    return [
-        (
-            _key_type(table, part),
-            part.descending,
-            part.nulls_first,
-        )
-        for part in index.columns
-    ]
+    parts = _TERM_PARTS if index.inverted else index.columns
+    return [(_key_type(table, part), part.descending, part.nulls_first) for part in parts]
 
 
 def equal_places(index: Index) -> list[int]:
@@ -116,6 +120,11 @@ class IndexSpace:
         self._primary = key_columns(table, table.indexes[0])
         self._all = self.columns + self._primary
         """The columns of an entry that ends with the primary key."""
+        parts = (*(_TERM_PARTS if index.inverted else index.columns), *table.indexes[0].columns)
+        self._keyed: Callable[[Values], Values] | None = None
+        """Replaces the texts among the first values of those columns by their sort keys, where any has an order."""
+        if any(part.order for part in parts):
+            self._keyed = keys_in([part.order for part in parts], [_value_type(table, part) for part in parts])
         ids = [] if index.inverted else [part.column_id for part in index.columns]
         shard_key = table.sharding.shard_key if table.sharding.kind == "colocated" else ()
         self.shard_key: tuple[int, ...] = shard_key if index.primary or set(shard_key) <= set(ids) else ()
@@ -138,6 +147,10 @@ class IndexSpace:
         return self._entry_encoder(with_primary=True)
 
     def _entry_encoder(self, *, with_primary: bool) -> Callable[[Values, Values], bytes]:
+        encode, keyed = self._encoder_of_keyed(with_primary=with_primary), self._keyed
+        return encode if keyed is None else lambda values, shard: encode(keyed(values), shard)
+
+    def _encoder_of_keyed(self, *, with_primary: bool) -> Callable[[Values, Values], bytes]:
         suffix = self._primary if with_primary else []
         if self.kind == "colocated":
             rest = [*self._rest, *range(len(self.columns), len(self.columns) + len(suffix))]
@@ -195,6 +208,8 @@ class IndexSpace:
     def _spans(
         self, equal: Values, low: Limit | None, high: Limit | None, shard: Values | None, *, not_null: bool
     ) -> list[Span]:
+        if self._keyed is not None:
+            equal = self._keyed(equal)
         start, end = self._suffix(equal, low, high, not_null=not_null)
         if end is not None and start >= end:
             return []
@@ -271,7 +286,13 @@ class IndexSpace:
         return start, end
 
     def _encoded(self, place: int, limit: Limit) -> bytes:
-        return keys.key_encoder(self._all[place : place + 1 + len(limit.more)])([limit.value, *limit.more])
+        values: Values = [limit.value, *limit.more]
+        encode = keys.key_encoder(self._all[place : place + len(values)])
+        if self._keyed is None:
+            return encode(values)
+        if isinstance(limit.value, Beginning):
+            return encode(limit.value)[:-2]  # without the end of the bytea
+        return encode(self._keyed([*[None] * place, *values])[place:])
 
     def whole(self) -> list[Span]:
         """Every entry of the index. Of a colocated one: everything with a shard key, to be sorted out by `owns`."""
@@ -289,7 +310,10 @@ class IndexSpace:
         """The first columns of its keys that can be read back, as (attnum or -1, form in `key_columns`)."""
         if self.kind == "colocated" or self.index.inverted:
             return []
-        return [(p.column_id or -1, form) for p, form in zip(self.index.columns, forms_of(self.columns), strict=False)]
+        parts = self.index.columns
+        columns = zip(parts, self.columns, strict=True)
+        forms = forms_of([(_value_type(self.table, p), *column[1:]) if p.order else column for p, column in columns])
+        return [(p.column_id or -1, SORT_KEY if p.order else form) for p, form in zip(parts, forms, strict=False)]
 
     def columns_at(self) -> int:
         """The offset in a key at which those columns begin."""

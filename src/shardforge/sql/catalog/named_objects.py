@@ -57,7 +57,7 @@ class Collation(msgspec.Struct, frozen=True):
     name: str
     schema_id: int
     provider: str
-    """'i' ICU, 'c' the C library, 'd' that of the database."""
+    """'i' ICU, 'c' the C library, 'b' builtin, 'd' that of the database."""
     locale: str | None = None
     """The ICU locale, or LC_COLLATE."""
     ctype: str | None = None
@@ -69,6 +69,8 @@ class Collation(msgspec.Struct, frozen=True):
     owner: int = 10
     version: int = 1
     comment: str | None = None
+    order: str = ""
+    """The order of a locale of the C library. Collations of older releases lack it, and keep ICU's."""
 
 
 class ExtendedStatistics(msgspec.Struct, frozen=True):

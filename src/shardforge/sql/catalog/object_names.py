@@ -14,12 +14,13 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.collations import (
     BYTE_ORDER,
+    NEWER,
     UTF8,
     collation_oid,
     exists,
+    former_order_of,
     icu_collations,
     libc_collations,
-    locale_of,
     own_oid,
     reference,
 )
@@ -69,7 +70,9 @@ def _system() -> NamedObjects:
     for name, oid in DICTIONARIES.items():
         found.append(SearchDictionary(oid, name, PG_CATALOG, *definition_of(name)[:2]))
     for oid, name, provider, encoding, locale in BYTE_ORDER:
-        found.append(Collation(oid, name, PG_CATALOG, provider, locale, locale, encoding=encoding))
+        found.append(
+            Collation(oid, name, PG_CATALOG, provider, locale, locale if provider == "c" else None, encoding=encoding)
+        )
     for name, (oid, locale) in icu_collations().items():
         found.append(Collation(oid, name, PG_CATALOG, "i", locale))
     for name, (oid, _) in libc_collations().items():
@@ -112,12 +115,8 @@ def find_object(
     else:
         path = search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path)
         places = [place for entry in path if (place := catalog.schema_by_name(entry)) is not None]
-    for place in places:
-        for some in _sets(catalog):
-            found = some.named(kind, place.id, name)
-            if found is not None:
-                return found
-    return None
+    found = [one for place in places for some in _sets(catalog) if (one := some.named(kind, place.id, name))]
+    return min(found, key=lambda one: one.id in NEWER, default=None)  # a user's collation had such a name first
 
 
 def object_named(catalog: CatalogSnapshot, kind: type[Kind], names: Sequence[str], search_path: Sequence[str]) -> Kind:
@@ -141,8 +140,8 @@ def collation_named(catalog: CatalogSnapshot | None, names: Sequence[str], searc
     found = object_named(catalog, Collation, names, search_path)
     if found.id < FIRST_USER_OID:
         return found.name
-    locale = (found.locale or "und") if found.provider == "i" else locale_of(found.locale or "")
-    return reference(found.id, locale or "", deterministic=found.deterministic)
+    order = (found.locale or "und") if found.provider == "i" else found.order or former_order_of(found.locale or "")
+    return reference(found.id, order, deterministic=found.deterministic)
 
 
 def collation_name(catalog: CatalogSnapshot, kept: str, search_path: Sequence[str]) -> str:

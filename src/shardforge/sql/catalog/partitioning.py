@@ -15,8 +15,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from shardforge.ids import TableId
-from shardforge.keys import key_encoder
+from shardforge.keys import KeyEncoder, key_encoder
 from shardforge.sql.functions.hashing import partition_hash
+from shardforge.sql.types.collation.values import key_type, keys_in
 
 LIST, RANGE, HASH = "l", "r", "h"
 NULL_KEY: Final = b"\x03"
@@ -35,6 +36,8 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     """The operator class, when it is not the type's default."""
     collation: str = ""
     """The collation, when it differs from the column's."""
+    order: str = ""
+    """The recorded order of texts in the bounds of ranges; "" for byte order."""
 
 
 class Partitioning(msgspec.Struct, frozen=True):
@@ -60,6 +63,15 @@ class PartitionBound(msgspec.Struct, frozen=True):
     remainder: int = 0
 
 
+def bound_encoder(columns: Sequence[PartitionColumn]) -> KeyEncoder:
+    """A function from values of these columns to their bytes in a bound."""
+    encode = key_encoder([(key_type(one.type_oid) if one.order else one.type_oid, False, False) for one in columns])
+    if not any(one.order for one in columns):
+        return encode
+    keyed = keys_in([one.order for one in columns], [one.type_oid for one in columns])
+    return lambda values: encode(keyed(values))
+
+
 def bound_order(bound: PartitionBound) -> tuple[bool, bytes, int, int]:
     """The sort key for partitions in PostgreSQL's scan order: by their least values, DEFAULT last."""
     return bound.default, min(bound.keys, default=bound.lower), bound.modulus, bound.remainder
@@ -72,7 +84,8 @@ class PartitionMap:
         """`partitions`: (anything that names the partition, its bound)."""
         self._strategy = partitioning.strategy
         self._types = [column.type_oid for column in partitioning.columns]
-        self._encode = key_encoder([(oid, False, False) for oid in self._types]) if self._strategy != HASH else None
+        self.orders = [column.order for column in partitioning.columns]
+        self._encode = bound_encoder(partitioning.columns) if self._strategy != HASH else None
         self.default: int | None = None
         self._listed: dict[bytes, int] = {}
         self._hashed: list[tuple[int, int, int]] = []
@@ -90,7 +103,7 @@ class PartitionMap:
         self._ranges = ranges
         self._lowers = [lower for lower, _, _ in ranges]
         self._bounds = {name: (lower, upper) for lower, upper, name in ranges}
-        self._first = key_encoder([(self._types[0], False, False)]) if self._strategy != HASH else None
+        self._first = bound_encoder(partitioning.columns[:1]) if self._strategy != HASH else None
 
     def find(self, values: Sequence[Any]) -> int | None:
         """The partition for these values of the key; None: there is none."""

@@ -122,23 +122,25 @@ class CatalogStore:
     # ---- start -----------------------------------------------------------------------------------
 
     @classmethod
-    async def open(cls, store: Store, virtual: VirtualTables, *, default_sharding: str = "range") -> CatalogStore:
+    async def open(
+        cls, store: Store, virtual: VirtualTables, *, default_sharding: str = "range", locale: str = ""
+    ) -> CatalogStore:
         """The catalog of a running transactional store, loaded; the first one is written into an empty store."""
         catalog = cls(store.coordinator, virtual, default_sharding=default_sharding)
         peers = catalog._peers = Peers(store.membership, store.services.clock, catalog.catch_up)
         catalog._publisher = Publisher(catalog, peers)
         catalog.locks.everywhere = StrongLocks(catalog, peers)
         catalog.sequences.join(store, peers)
-        await undone_by(catalog._join(), catalog.close)
+        await undone_by(catalog._join(locale), catalog.close)
         return catalog
 
-    async def _join(self) -> None:
+    async def _join(self, locale: str) -> None:
         """Learn the locks first: a definition that is committed after the catalog was read has a note here then."""
         await Notes(self.locks, self.peers, self.reach).learn()
         if META_SHARD in self.coordinator.frozen:
             await self._load_what_is_left()
         else:
-            await prepare(self.coordinator)
+            await prepare(self.coordinator, locale)
             await self._load()
         self._loaded.set()
 

@@ -77,6 +77,9 @@ def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> V
     if call.name in ("min", "max") and len(call.args) == 1 and type_oid not in (oids.BPCHAR, oids.BOOL, oids.UUID):
         if value.scale_sql:
             raise UnfitError("the least of numbers that differ in scale")
+        if call.order:
+            key = scalars.compared(tree.CollationKey(call.args[0], call.order))
+            return Value(over(f"arg_{call.name}", f"{value.sql}, {key.sql}"))
         return Value(over(call.name), value.scale)
     if call.name in ("sum", "avg") and type_oid == oids.FLOAT8 and not distinct:
         if window:  # DuckDB adds parts of a frame up, not one row after the other
@@ -137,7 +140,8 @@ def _ordered(scalars: Scalars, call: tree.AggregateCall, condition: str) -> Valu
             f"list({value.sql} ORDER BY {order}){f' FILTER (WHERE {condition})' if condition else ''}", value.scale
         )
     present = f" FILTER (WHERE ({value.sql}) IS NOT NULL{f' AND {condition}' if condition else ''})"
-    if call.name == "mode" and type_oid in _WITH_A_MODE and not call.order_by[0].descending:
+    first = call.order_by[0]
+    if call.name == "mode" and first.expression.type in _WITH_A_MODE and not first.descending:
         return Value(f"most_frequent(histogram({value.sql}){present})", value.scale)
     if call.name in ("percentile_cont", "percentile_disc") and call.direct_args[0].type == oids.FLOAT8:
         fraction = scalars.constant(call.direct_args[0])

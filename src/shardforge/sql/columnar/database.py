@@ -19,6 +19,7 @@ from shardforge.ports import Blocking
 from shardforge.sql.columnar import aggregates, averages, constant_arguments, functions
 from shardforge.sql.columnar.overlays import NotCopiedError, Overlay
 from shardforge.sql.columnar.table_copy import CATALOG, Stored, stored_tables
+from shardforge.sql.types.collation.weights import WEIGHTS
 from shardforge.storage.spill import SpillSpace
 
 if TYPE_CHECKING:
@@ -236,11 +237,19 @@ def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cu
     database = duckdb.connect(":memory:" if file is None else str(file), config=settings)
     if new:
         database.execute(f"BEGIN; {_SCHEMA} COMMIT")
+    database.create_function("sort_key", _sort_keys, ["VARCHAR", "VARCHAR"], "BLOB", type="arrow")
     # It makes sum(a) + b * count(*) of sum(a + b), in which an integer out of range goes unnoticed.
     database.execute("SET disabled_optimizers = 'aggregate_function_rewriter'")
     database.execute("SET enable_external_access = false")
     database.execute("SET lock_configuration = true")
     return database
+
+
+def _sort_keys(texts: pa.ChunkedArray, orders: pa.ChunkedArray) -> pa.Array:
+    """DuckDB calls this for a few thousand texts at a time, which all have one order."""
+    from shardforge.sql.types.collation.columns import column_keys
+
+    return column_keys(texts.combine_chunks(), orders[0].as_py() if len(orders) else WEIGHTS)
 
 
 def _close(connection: Cursor, removed: Path | None) -> None:

@@ -26,6 +26,7 @@ _ORDERED: Final = (
     oids.TIMESTAMP,
     oids.TIMESTAMPTZ,
     oids.UUID,
+    oids.BYTEA,
     oids.TEXT,
     oids.BPCHAR,
 )

@@ -18,10 +18,11 @@ from shardforge.sql.columnar import functions
 from shardforge.sql.columnar.averages import average
 from shardforge.sql.columnar.constant_arguments import MATCHES, translated
 from shardforge.sql.columnar.layout import numeric_in_copy, scale_of
-from shardforge.sql.columnar.values import TEXTS, Ratio, UnfitError, Value, literal
+from shardforge.sql.columnar.values import TEXTS, Ratio, UnfitError, Value, literal, quoted
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.icu import has_dotless_i
 from shardforge.sql.types.datetime.timezone import session_zone
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.storedtypes import element_of
@@ -99,7 +100,7 @@ class Scalars:
                 return self._in_list(expression.left, expression.array, "IN")
             case tree.ScalarArrayOp(proc=proc, use_or=False) if proc in functions.inequalities():
                 return self._in_list(expression.left, expression.array, "NOT IN")
-            case tree.MinMax(greatest=greatest, args=args, type=type_oid, locale=None):
+            case tree.MinMax(greatest=greatest, args=args, type=type_oid, order=""):
                 return self._extreme("greatest" if greatest else "least", args, type_oid)
             case tree.NullIf(proc=proc, left=left, right=right) if proc in functions.equalities():
                 value = self.compared(left)
@@ -115,6 +116,11 @@ class Scalars:
                 return Value(f"({self.compared(arg).sql} IS {'NOT ' if negated else ''}{word})")
             case tree.LengthCoercion() | tree.IoCast():
                 return self._cast(expression)
+            case tree.CollationKey(arg=arg, order=order) if arg.type in (*TEXTS, oids.BPCHAR):
+                return Value(f"sort_key({self.compared(arg).sql}, {quoted(order)})")
+            case tree.CollatedCall(name="lower" | "upper" as name, args=(arg,)) if not has_dotless_i(expression.order):
+                self.computes = True
+                return Value(f"{name}(plain({self.compared(arg).sql}))")
             case tree.Subquery():
                 return self._subquery(expression)
             case tree.Call():

@@ -49,6 +49,7 @@ from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.types.base import TypeSettings
 from shardforge.storedtypes import ROW_OIDS
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -219,6 +220,11 @@ class Ddl:
         if role is None:
             raise QueryError(f'role "{name}" does not exist', "42704")
         return role
+
+    @property
+    def records_orders(self) -> bool:
+        """Whether all nodes know the orders of texts that definitions record."""
+        return self.store.coordinator.access.host.gate.allows(ClusterVersion.V0_4)
 
     def notice(self, message: str, sqlstate: str = "00000", *, detail: str = "") -> None:
         """A NOTICE to the client."""

@@ -10,8 +10,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import DEFAULT_CTYPE, POSTGRES_DATABASE, Database
+from shardforge.sql.catalog.descriptors import POSTGRES_DATABASE, Database
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl import database_locales
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.database_copies import copy_database
 from shardforge.sql.ddl.names import checked_name, database_named
@@ -21,23 +22,18 @@ from shardforge.sql.parse.options import options_by_name
 
 _FIXED: Final = {
     "encoding": ("utf8", "utf-8", "unicode", "default"),
-    "lc_collate": ("c", "posix", "c.utf-8", "default"),
-    "lc_ctype": ("default",),
-    "locale": ("default",),
-    "locale_provider": ("libc", "default"),
     "tablespace": ("pg_default", "default"),
     "connection_limit": ("-1", "default"),
     "strategy": ("wal_log", "file_copy", "default"),
 }
 
 _FLAGS: Final = {"true": True, "on": True, "1": True, "false": False, "off": False, "0": False}
-_CTYPES: Final = {"c": "C", "posix": "POSIX", "c.utf-8": "C.UTF-8", "c.utf8": "C.UTF-8"}
 
 
 def _text(arg: Node | None) -> str:
     match arg:
-        case {"String": {"sval": value}}:
-            return str(value)
+        case {"String": value}:
+            return str(value.get("sval", ""))
         case {"Boolean": value}:
             return "true" if value.get("boolval") else "false"
         case {"Integer": value}:
@@ -68,8 +64,9 @@ async def create_database(ddl: Ddl, node: Node) -> str:
     """CREATE DATABASE with all that its template has. Options that would mean another encoding: 0A000."""
     ddl.forbid_in_block("CREATE DATABASE")
     name = checked_name(node["dbname"])
-    owner, ctype, source = ddl.owner, DEFAULT_CTYPE, "template1"
+    owner, source = ddl.owner, "template1"
     flags = {}
+    locale: dict[str, str] = {}
     for option, arg in options_by_name(node.get("options", [])).items():
         if option == "owner":
             owner = ddl.role({"rolename": _text(arg)}).id
@@ -77,8 +74,8 @@ async def create_database(ddl: Ddl, node: Node) -> str:
             source = source if arg is None else _text(arg)
         elif option in ("allow_connections", "is_template"):
             flags[option] = _flag(option, arg)
-        elif option in ("lc_ctype", "locale") and _text(arg).lower() in _CTYPES:
-            ctype = _CTYPES[_text(arg).lower()]
+        elif option in database_locales.OPTIONS:
+            locale |= {} if arg is None else {option: _text(arg)}
         elif option not in _FIXED:
             raise QueryError(f'option "{option}" not recognized', "42601")
         elif _text(arg).lower() not in _FIXED[option]:
@@ -90,11 +87,11 @@ async def create_database(ddl: Ddl, node: Node) -> str:
         await ddl.new_oid(),
         name,
         owner,
-        ctype=ctype,
         template=flags.get("is_template", False),
         closed=not flags.get("allow_connections", True),
         settings=settings_from(template),
     )
+    database = database_locales.with_locale(ddl, database, template, locale)
     await ddl.put(database)
     await copy_database(ddl, template, database)
     return "CREATE DATABASE"

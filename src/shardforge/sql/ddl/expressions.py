@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
 from shardforge.sql.bind.dispatch import bind_in, location_of
@@ -65,7 +65,10 @@ def rewritten(ddl: Ddl, old: Table, new: Table, text: str, change: Change | None
 
 def _bind_node(ddl: Ddl, table: Table, node: Node, clause: str) -> tree.Expression:
     made = environment(ddl, keep_conversions=True)
-    return bind_table_expression(node, table, made, clause, as_text=clause != "default")
+    is_new = clause != "check" and not ddl.records_orders  # older nodes would compare bytes
+    if is_new and walk.has(bind_table_expression(node, table, made, clause), tree.CollationKey):
+        raise unsupported("the order of a language in a definition", hint="Finish the upgrade of the cluster.")
+    return bind_table_expression(node, table, made, clause, as_text=True)
 
 
 def check(ddl: Ddl, table: Table, node: Node) -> tuple[str, set[int]]:
@@ -243,7 +246,9 @@ def policy(ddl: Ddl, table: Table, node: Node) -> None:
 
 def of_domain(ddl: Ddl, value: tree.Expression, domain: int) -> tree.Expression:
     """A value of the type below as one of the domain, if there is one."""
-    return in_domains(Shared(environment(ddl)), value, domain)
+    shared, inner = Shared(environment(ddl)), tree.Param(0, value.type, value.typmod)  # the value has its keys already
+    checked: tree.Expression = walk.replaced(ordered(in_domains(shared, inner, domain), shared), {id(inner): value})
+    return checked
 
 
 def _planned(ddl: Ddl, expression: tree.Expression, inside: frozenset[int] = frozenset()) -> tree.Expression:

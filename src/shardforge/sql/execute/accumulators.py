@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from operator import itemgetter
+from operator import gt, itemgetter, lt
 from typing import Any, Final, Protocol
 
 from shardforge.errors import unsupported
@@ -21,7 +21,8 @@ from shardforge.sql.execute.rows import key_function, values_function
 from shardforge.sql.execute.sorting import order_key
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.functions.aggregates.ordered_set import hypothetical_set
-from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate
+from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate, extreme_by
+from shardforge.sql.types.collation.values import comparable
 from shardforge.sql.types.registry import format_type
 
 COLLECTED_BYTES: Final = 400
@@ -46,10 +47,11 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
         return _Hypothetical(call, layout)
     direct = tuple(arg.type for arg in call.direct_args)
     if call.direct_args or (call.order_by and not call.args):
-        types = direct + tuple(key.expression.type for key in call.order_by)
+        types = direct + tuple(_sorted_value(key).type for key in call.order_by)
     else:
         types = tuple(arg.type for arg in call.args)
-    found = aggregate(call.name, types, call.type)
+    by = comparable(call.order, call.type) if call.order else None
+    found = aggregate(call.name, types, call.type) if by is None else extreme_by(by, gt if call.name == "max" else lt)
     if found is None and (call.direct_args or call.order_by):
         found = aggregate(call.name, types[len(direct) :] + direct, call.type)
     if found is None:
@@ -62,6 +64,10 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
     if call.star and call.filter is None and call.name == "count":
         return _CountRows()
     return _Plain(call, found, layout)
+
+
+def _sorted_value(key: tree.SortKey) -> tree.Expression:
+    return key.expression.arg if isinstance(key.expression, tree.CollationKey) else key.expression
 
 
 class ByRow(ABC):
@@ -179,7 +185,7 @@ class _Collected:
         self._distinct = call.distinct
         inputs = call.args
         if found.ordered_set:
-            inputs = tuple(key.expression for key in call.order_by)
+            inputs = tuple(map(_sorted_value, call.order_by))
         self._arguments = [compile_expression(arg, layout) for arg in inputs]
         self._identity = key_function(inputs, layout)
         order_by = call.order_by

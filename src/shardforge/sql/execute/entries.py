@@ -8,6 +8,7 @@ from typing import Any
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.context import Row
+from shardforge.sql.types.collation.orders import key_text
 from shardforge.storage.rows.key_columns import read_key
 
 
@@ -23,10 +24,12 @@ class EntryReader:
         self._row_at, self._row_forms = row.columns_at(), [form for _, form in of_row]
         read = [0, *known, *(attnum for attnum, _ in of_row)]
         self._places = [read.index(attnum) for attnum in attnums]
+        parts = enumerate((*index.columns[: len(of_entry)], *row.index.columns[: len(of_row)]), 1)
+        self._texts = [(place, key_text(part.order)) for place, part in parts if part.order and place in self._places]
 
     def rows(self, entries: list[tuple[bytes, bytes]]) -> list[Row]:
         """The rows of some entries."""
-        places = self._places
+        places, texts = self._places, self._texts
         if not places:
             return [()] * len(entries)
         rows: list[Row] = []
@@ -34,6 +37,9 @@ class EntryReader:
             values: list[Any] = [row_key]
             read_key(key, self._entry_at, self._entry_forms, values)
             read_key(row_key, self._row_at, self._row_forms, values)
+            for at, text_of in texts:
+                if values[at] is not None:
+                    values[at] = text_of(values[at])
             rows.append(tuple([values[place] for place in places]))
         return rows
 

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace as replace_struct
 
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
+from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import storable
 from shardforge.sql.bind.inheritance import is_whole, members
 from shardforge.sql.bind.partitions import (
@@ -218,7 +219,8 @@ class ChangePlanner:
             return ()
         shared = Shared(BindEnvironment(catalog=self._catalog, search_path=("public",), settings=STORED_TEXT))
         return tuple(
-            (c.id, storable(shared, tree.ColumnRef(row[c.id], c.type_oid, c.typmod), c.domain)) for c in checked
+            (c.id, ordered(storable(shared, tree.ColumnRef(row[c.id], c.type_oid, c.typmod), c.domain), shared))
+            for c in checked
         )
 
     def _schema(self, table: Table) -> str:

@@ -12,6 +12,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
 from shardforge.sql.plan.counterpart import counterpart
 from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.types.collation.orders import is_deterministic
 from shardforge.storedtypes import element_of, kind_of
 
 LESS, LESS_EQUAL, EQUAL, GREATER_EQUAL, GREATER = 1, 2, 3, 4, 5
@@ -85,7 +86,7 @@ def is_discreet(condition: Any) -> bool:
             return all(_compares(less) for less, _ in procs) and all(map(is_discreet, (*lefts, *rights)))
         case tree.BoolOp(args=args) | tree.ArrayExpr(elements=args):
             return all(map(is_discreet, args))
-        case tree.Relabel(arg=arg) | tree.NullTest(arg=arg) | tree.BooleanTest(arg=arg):
+        case tree.Relabel(arg=arg) | tree.CollationKey(arg=arg) | tree.NullTest(arg=arg) | tree.BooleanTest(arg=arg):
             return is_discreet(arg)
     return False
 
@@ -139,6 +140,13 @@ def without_relabel(expression: Expression) -> Expression:
     while isinstance(expression, tree.Relabel):
         expression = expression.arg
     return expression
+
+
+def without_key(expression: Expression) -> tuple[Expression, str]:
+    """The value under a sort key that tells it, and the key's order; else the expression and byte order."""
+    if type(expression) is tree.CollationKey and is_deterministic(expression.order) and not expression.fields:
+        return expression.arg, expression.order
+    return expression, ""
 
 
 def same_key(left: int, right: int) -> bool:

@@ -17,7 +17,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics
+from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics, value_codec
 from shardforge.sql.plan.comparisons import (
     EQUAL,
     Comparison,
@@ -25,10 +25,12 @@ from shardforge.sql.plan.comparisons import (
     is_inequality,
     same_key,
     strategy_of,
+    without_key,
     without_relabel,
 )
 from shardforge.sql.plan.logical import Relation
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.values import comparable
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.types.values import Array
 
@@ -100,7 +102,7 @@ class Estimates:
         return None if statistics is None else statistics.indexes.get(index.id)
 
     def _source(self, expression: Expression) -> _Source | None:
-        column = without_relabel(expression)
+        column = without_relabel(without_key(expression)[0])
         return self._sources.get(column.column) if isinstance(column, tree.ColumnRef) else None
 
     def _statistics(self, expression: Expression) -> ColumnStatistics | None:
@@ -144,7 +146,7 @@ class Estimates:
         comparisons = [self._about_column(condition) for condition in conditions]
         fixed = {c for one in comparisons if one and not walk.references(one.right) for c in walk.references(one.left)}
         for condition, comparison in zip(conditions, comparisons, strict=True):
-            column = None if comparison is None else without_relabel(comparison.left)
+            column = None if comparison is None else without_relabel(without_key(comparison.left)[0])
             if comparison is None or not isinstance(column, tree.ColumnRef):
                 shares.append(self._share(condition))
             elif comparison.strategy != EQUAL:
@@ -218,11 +220,18 @@ class Estimates:
     def _behind(self, comparison: Comparison) -> float | None:
         """The share of rows that pass a bound; None where its value is not known."""
         statistics = self._statistics(comparison.left)
-        key = None if statistics is None else _key(statistics, comparison.right)
+        bound, order = without_key(comparison.right)
+        key = None if statistics is None else _key(statistics, bound)
         if statistics is None or key is None:
             return None
-        common = zip(statistics.common_keys, statistics.common_shares, strict=True)
-        values, histogram = 1.0 - statistics.null_share, statistics.histogram_keys
+        known = statistics.common_keys + statistics.histogram_keys
+        if order and isinstance(bound, tree.Const) and (key_of := comparable(order, statistics.type_oid)):
+            stored = map(
+                value_codec(statistics.type_oid).decode, statistics.common_values + statistics.histogram_values
+            )
+            key, known = key_of(bound.value), tuple(key_of(value) for (value,) in stored)
+        common = zip(known, statistics.common_shares, strict=False)
+        values, histogram = 1.0 - statistics.null_share, sorted(known[len(statistics.common_shares) :])
         rest = max(values - sum(statistics.common_shares), 0.0)
         part = min(max(bisect_left(histogram, key) - 0.5, 0.0) / (len(histogram) - 1), 1.0) if histogram[1:] else 0.5
         below = sum(share for other, share in common if other < key) + rest * part

@@ -17,6 +17,7 @@ from shardforge.sql.plan.paths.prefixes import PrefixBound
 from shardforge.sql.plan.paths.shapes import Edge
 from shardforge.sql.stored.json_syntax import JsonSyntax
 from shardforge.sql.stored.ruleutils import constant_text
+from shardforge.sql.types.collation.orders import label
 from shardforge.sql.types.oids import REGCONFIG, REGDICTIONARY
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.textsearch_names import name_of
@@ -52,8 +53,10 @@ class Namer:
                 return self.of(ref)
             case tree.Relabel(arg=arg) | tree.LengthCoercion(arg=arg) | Counterpart(arg=arg) | Edge(arg=arg):
                 return self.of(arg)
-            case tree.CollationKey(arg=arg, locale=locale):
-                return f'({self.of(arg)} COLLATE "{locale.removeprefix("=")}-x-icu")'
+            case tree.CollationKey(arg=arg, order=order):
+                return f'({self.of(arg)} COLLATE "{label(order)}")'
+            case tree.CollatedCall(name=name, args=args):
+                return f"{name}({', '.join(map(self.of, args))})"
             case tree.IoCast(arg=arg, type=oid) | tree.ArrayCast(arg=arg, type=oid):
                 return f"({self.of(arg)})::{format_type(oid)}"
             case tree.BoolOp(op="not", args=(arg,)):

@@ -18,6 +18,7 @@ from shardforge.sql.plan.logical import Relation, column_types, columns_of, is_r
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.values import key_type
 
 
 def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) -> Node:
@@ -75,7 +76,7 @@ def _ends(context: PlanContext, aggregate: tree.Aggregate) -> Node | None:
         return None
     found: list[Node] = []
     for column, call in aggregate.calls:
-        first = _first_row(context, aggregate.input, call.args[0], last=call.name == "max")
+        first = _first_row(context, aggregate.input, call)
         if first is None:
             return None
         found.append(_node(replace(aggregate, calls=((column, call),)), first, 1.0))
@@ -86,9 +87,11 @@ def _is_extreme(call: tree.AggregateCall) -> bool:
     return call.name in ("min", "max") and call.proc < FIRST_USER_OID and len(call.args) == 1 and call.filter is None
 
 
-def _first_row(context: PlanContext, relation: Relation, value: tree.Expression, *, last: bool) -> Node | None:
+def _first_row(context: PlanContext, relation: Relation, call: tree.AggregateCall) -> Node | None:
+    value, last = call.args[0], call.name == "max"
+    key = tree.CollationKey(value, call.order, key_type(value.type)) if call.order else value
     present = push_down_conditions(with_conditions(relation, [tree.NullTest(value, negated=True)]))
-    below = context.build(present, Want((tree.SortKey(value, descending=last, nulls_first=last),), 1.0))
+    below = context.build(present, Want((tree.SortKey(key, descending=last, nulls_first=last),), 1.0))
     if not below.order:
         return None
     cost = costs.cost_of_first(below, 1.0)

@@ -12,6 +12,7 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.expressions.coercion import part_of
+from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import Expression, FieldSelect, OutputColumn, Param, SubscriptAssignment
@@ -50,7 +51,8 @@ def in_domain(frame: Frame, variable: Variable, value: Any) -> Any:
 
 
 def _domain_rules(variable: Variable, environment: BindEnvironment) -> Function:
-    bound = in_domains(Shared(environment), Param(0, variable.type, variable.typmod), variable.domain)
+    shared = Shared(environment)
+    bound = ordered(in_domains(shared, Param(0, variable.type, variable.typmod), variable.domain), shared)
     return compile_expression(bound, {})
 
 
@@ -60,7 +62,7 @@ def field_rules(type_oid: int, environment: BindEnvironment) -> list[Function]:
     rules = []
     for place, field in enumerate(() if row is None else fields_of(row)):
         value = FieldSelect(Param(0, type_oid), place, field.type_oid, field.typmod)
-        checked = in_domains(shared, value, field.domain)
+        checked = ordered(in_domains(shared, value, field.domain), shared)
         if checked is not value:
             rules.append(compile_expression(checked, {}))
     return rules

@@ -16,6 +16,7 @@ from shardforge.sql.bind import BindEnvironment, resolve_type_name
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.catalog.descriptors import Routine
+from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -49,6 +50,10 @@ class Types:
     def __init__(self, environment: BindEnvironment, variables: Sequence[Variable]) -> None:
         self._environment = environment
         self._variables = variables
+
+    def collation(self, name: list[str]) -> str:
+        """The reference to a collation. Raises: 42704."""
+        return collation_named(self._environment.catalog, name, self._environment.search_path)
 
     def __call__(self, written: str, names: Names) -> WrittenType:
         """The meaning of a type. Raises: 42704 and its kin."""

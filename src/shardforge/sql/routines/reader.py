@@ -5,8 +5,7 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_gram.y (read_sql_construct, read_in
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final, Protocol
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
@@ -21,8 +20,18 @@ from shardforge.sql.types import oids
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
-TypeOf: TypeAlias = Callable[[str, Names], WrittenType]
-"""The meaning of a type as a declaration writes it, `%TYPE` and `%ROWTYPE` included."""
+
+class TypeOf(Protocol):
+    """The meanings of the names in a declaration."""
+
+    def __call__(self, written: str, names: Names) -> WrittenType:
+        """The meaning of a type, `%TYPE` and `%ROWTYPE` included."""
+        ...
+
+    def collation(self, name: list[str]) -> str:
+        """The reference to the collation with a dotted name."""
+        ...
+
 
 _DIAGNOSTICS: Final = {
     False: ("row_count", "pg_context", "pg_routine_oid"),
@@ -321,8 +330,7 @@ class Reader:
         if not written:
             raise QueryError("missing data type declaration", "42601")
         type_oid, typmod, domain = self._type_of(written, self.names)
-        if self.accept("collate"):
-            self.dotted_name()
+        collation = self._type_of.collation(list(self.dotted_name())) if self.accept("collate") else ""
         not_null = self.accept("not")
         if not_null:
             self.expect("null")
@@ -337,6 +345,7 @@ class Reader:
             raise QueryError(f'variable "{name}" must have a default value, since it\'s declared NOT NULL', "22004")
         slot = self.declare(name, type_oid, typmod, constant=constant)
         self.variables[slot].not_null = not_null
+        self.variables[slot].collation = collation
         self.variables[slot].default = default
         self.variables[slot].domain = domain
         return slot

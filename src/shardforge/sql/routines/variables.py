@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.tree import Expression, FieldSelect, Param
+from shardforge.sql.bind.tree import Collated, Expression, FieldSelect, Param
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 
@@ -52,6 +52,7 @@ class Variable:
     """The check of the domain's rules with its dependencies, once it has been needed."""
     default: Fragment | None = None
     cursor: CursorQuery | None = None
+    collation: str = ""
 
 
 @dataclass(slots=True, eq=False)
@@ -131,6 +132,8 @@ class Meaning:
         slot, rest = found
         variable = self._variables[slot]
         expression: Expression = Param(slot, variable.type, variable.typmod)
+        if variable.collation:
+            expression = Collated(expression, variable.collation, variable.type, variable.typmod, explicit=False)
         fields = self.fields(slot) if rest else None
         for name in rest:
             if fields is None:

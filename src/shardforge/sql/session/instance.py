@@ -159,6 +159,7 @@ class Instance:
         database = catalog.database_named(session.database)
         if database is not None:
             session.settings.force("lc_ctype", database.ctype)
+            session.settings.force("lc_collate", database.collate)
         self.sessions[session.process_id] = session
         self.telemetry.count_connections(1)
 

@@ -7,6 +7,7 @@ from itertools import accumulate, pairwise
 from typing import Any, Final
 
 from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.catalog.collations import column_order
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics, TableStatistics
 from shardforge.sql.execute.context import Row
@@ -57,12 +58,14 @@ class Analysis:
 
     def _of_columns(self) -> dict[int, ColumnStatistics]:
         indexed = {part.column_id for index in self._table.indexes for part in index.columns}
+        default = self._table.text_order or ""
+        orders = {one.id: column_order(one.collation, one.type_oid, default) for one in self._table.columns}
         columns: dict[int, ColumnStatistics] = {}
         for attnum, position in stored_positions(self._table).items():
             if attnum in self._types:
                 values = [row[position] for row in self._rows]
                 tokens = tokens_of(self._types[attnum], values)
-                columns[attnum] = self._summary(self._types[attnum], values, tokens, None)
+                columns[attnum] = self._summary(self._types[attnum], values, tokens, None, orders[attnum])
                 if attnum in indexed:
                     self._tokens[attnum] = tokens
         return columns
@@ -82,7 +85,7 @@ class Analysis:
             evaluate = functions[part.expression]
             values = [evaluate(row) if held is None or held[at] else None for at, row in enumerate(each(self._rows))]
             columns.append(tokens_of(part.type_oid, values))
-            expressions[place] = self._summary(part.type_oid, values, columns[-1], held)
+            expressions[place] = self._summary(part.type_oid, values, columns[-1], held, part.order)
         share = 1.0 if held is None else self._share(held)
         entries, distinct = float(round(share * self._sample.rows)), [0.0]
         for count in range(1, len(columns) + 1):
@@ -105,11 +108,13 @@ class Analysis:
         return 0.5 / self._sampled if 0 < self._sampled < self._sample.rows else 0.0
 
     def _summary(
-        self, type_oid: int, values: Sequence[Any], tokens: Sequence[Any], held: list[bool] | None
+        self, type_oid: int, values: Sequence[Any], tokens: Sequence[Any], held: list[bool] | None, order: str
     ) -> ColumnStatistics:
         originals = dict(zip(tokens, values, strict=True))
         blocks = self._blocks(tokens, held)
-        return column_statistics(type_oid, blocks, originals, self._target, independent=self._sample.independent)
+        return column_statistics(
+            type_oid, blocks, originals, self._target, independent=self._sample.independent, order=order
+        )
 
     def _blocks(self, tokens: Sequence[Any], held: list[bool] | None) -> list[Series]:
         """A token for each row, cut into the sample's blocks. `held`: which rows count; None: all do."""

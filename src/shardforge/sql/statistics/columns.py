@@ -18,6 +18,7 @@ from shardforge import keys
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.catalog.statistics import ColumnStatistics, value_codec
 from shardforge.sql.statistics.distinct import Series, distinct_values
+from shardforge.sql.types.collation.values import comparable
 from shardforge.storage.rows import valuecodec
 from shardforge.storedtypes import kind_of
 
@@ -51,11 +52,17 @@ def _key_encoder(type_oid: int) -> Callable[[Sequence[Any]], bytes]:
 
 
 def column_statistics(
-    type_oid: int, blocks: Sequence[Series], originals: dict[Any, Any], target: int, *, independent: bool
+    type_oid: int,
+    blocks: Sequence[Series],
+    originals: dict[Any, Any],
+    target: int,
+    *,
+    independent: bool,
+    order: str = "",
 ) -> ColumnStatistics:
     """The statistics of blocks of tokens, with `target` common values and parts of the histogram at most.
 
-    `originals` has the value of each token. Those that no block has may only be bounds.
+    `originals` has the value of each token. Those that no block has may only be bounds. `order` is that of its texts.
     """
     rows: dict[Any, float] = {}
     appearances: Counter[Any] = Counter()
@@ -79,7 +86,7 @@ def column_statistics(
     for token in common:
         del others[token]
     yield_point()
-    bounds = _bounds(others, target) if _has_histogram(type_oid) else []
+    bounds = _bounds(_sorted(others, originals, type_oid, order), others, target) if _has_histogram(type_oid) else []
     key, stored = _key_encoder(type_oid), value_codec(type_oid).encode
     return ColumnStatistics(
         type_oid,
@@ -145,9 +152,16 @@ def _common(
     return sorted(found, key=lambda token: (-rows[token], token))[:target]
 
 
-def _bounds(rows: dict[Any, float], target: int) -> list[Any]:
+def _sorted(tokens: dict[Any, float], originals: dict[Any, Any], type_oid: int, order: str) -> list[Any]:
+    key = comparable(order, type_oid) if order else None
+    if key is None:
+        return sorted(tokens)
+    places = {token: key(originals[token]) for token in each(tokens)}
+    return sorted(tokens, key=places.__getitem__)
+
+
+def _bounds(ordered: list[Any], rows: dict[Any, float], target: int) -> list[Any]:
     """The least value, the greatest, and those between that divide the rows evenly."""
-    ordered = sorted(rows)
     steps = min(target, len(ordered) - 1)
     if steps < 1:
         return []

@@ -9,30 +9,23 @@ from __future__ import annotations
 from typing import Any
 
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
-from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.types.base import STORED_TEXT
 
 
 def bind_stored(table: Table, text: str) -> tree.Expression:
     """A stored expression over the table's columns. It names relations by oid only, so no catalog is needed."""
-    return bind_table_expression(text, table, _without_catalog(), as_text=True)
+    return bind_table_expression(text, table, _without_catalog(keep_conversions=True), as_text=True)
 
 
 def bind_to_evaluate(table: Table, text: str) -> tree.Expression:
-    """The same over a stored row, in which virtual columns have to be computed."""
-    values = {
-        column.id: bind_generated(column, table, _without_catalog()) for column in table.columns if column.virtual
-    }
-    bound: tree.Expression = walk.rewrite(
-        bind_stored(table, text), lambda part: values.get(part.column) if isinstance(part, tree.ColumnRef) else None
-    )
-    return bound
+    """The same over a stored row, in which virtual columns and sort keys have to be computed."""
+    return bind_table_expression(text, table, _without_catalog(keep_conversions=False))
 
 
-def _without_catalog() -> BindEnvironment:
+def _without_catalog(*, keep_conversions: bool) -> BindEnvironment:
     catalog: Any = None
-    return BindEnvironment(catalog=catalog, search_path=(), settings=STORED_TEXT, keep_conversions=True)
+    return BindEnvironment(catalog=catalog, search_path=(), settings=STORED_TEXT, keep_conversions=keep_conversions)
 
 
 def is_volatile(expression: tree.Expression) -> bool:

@@ -8,7 +8,7 @@ from functools import cache
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.collations import collation_oid
+from shardforge.sql.catalog.collations import NEWER, collatable, collation_oid
 from shardforge.sql.catalog.descriptors import CompositeType, Domain, Enum, RangeType, Table, UserType, View
 from shardforge.sql.catalog.extensions import EVERY
 from shardforge.sql.catalog.named_objects import Collation
@@ -324,7 +324,9 @@ def pg_range(ctx: VirtualContext) -> Iterator[Record]:
             "rngtypid": found.id,
             "rngsubtype": found.subtype,
             "rngmultitypid": multirange_of(found.id),
-            "rngcollation": collation_oid("", found.subtype),
+            "rngcollation": collation_oid(
+                "C" if ctx.snapshot.database.text_order and collatable(found.subtype) else "", found.subtype
+            ),
             "rngsubopc": found.operator_class,
             "rngcanonical": 0,
             "rngsubdiff": found.difference,
@@ -335,7 +337,9 @@ def pg_range(ctx: VirtualContext) -> Iterator[Record]:
 def pg_collation(ctx: VirtualContext) -> Iterator[Record]:
     """Collations."""
     for found in objects(ctx.snapshot, Collation):
-        is_icu = found.provider == "i"
+        if NEWER.get(found.id, 0) > ctx.snapshot.database.postgresql_version:
+            continue
+        is_icu, is_libc = found.provider == "i", found.provider == "c"
         yield {
             "oid": found.id,
             "collname": found.name,
@@ -344,9 +348,9 @@ def pg_collation(ctx: VirtualContext) -> Iterator[Record]:
             "collprovider": found.provider,
             "collisdeterministic": found.deterministic,
             "collencoding": found.encoding,
-            "collcollate": None if is_icu else found.locale,
+            "collcollate": found.locale if is_libc else None,
             "collctype": found.ctype,
             "colliculocale": found.locale if is_icu else None,
-            "colllocale": found.locale if is_icu else None,
+            "colllocale": None if is_libc else found.locale,
             "collversion": found.library,
         }

@@ -15,6 +15,8 @@ _WORD_DESCENDING: Final = 1
 _FLAG: Final = 2
 _UUID: Final = 3
 _TEXT: Final = 4
+SORT_KEY: Final = 5
+"""A text in the order of a collation. Its sort key is read, which tells the text."""
 _WORDS: Final = frozenset((20, 21, 23, 1082, 1083, 1114, 1184))
 """The integers, date, time and the timestamps."""
 _ASCENDING: Final = {16: _FLAG, 2950: _UUID, 25: _TEXT, 1043: _TEXT}
@@ -45,9 +47,10 @@ def read_key(key: bytes, at: int, forms: list[int], values: list[Any]) -> None:
             word = int.from_bytes(key[at : at + 8], "big")
             values.append(word - _BIAS if form == _WORD else _BIAS - 1 - word)
             at += 8
-        elif form == _TEXT:
+        elif form >= _TEXT:
             end = key.index(b"\x00\x00", at)
-            values.append(key[at:end].replace(b"\x00\xff", b"\x00").decode())
+            data = key[at:end].replace(b"\x00\xff", b"\x00")
+            values.append(data.decode() if form == _TEXT else data)
             at = end + 2
         elif form == _UUID:
             values.append(key[at : at + 16])

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from shardforge.node import Node
-from shardforge.sql.functions.strings import collators
 from shardforge.sql.session.session import Session
+from shardforge.sql.types.collation import icu, orders
 from tests.asynchronous import given_by
 from tests.beside_writers import play as play_with
 from tests.inprocess import failure, run, session_of
@@ -37,8 +37,8 @@ async def test_equal_texts_are_found_by_the_index(node: Node, session: Session) 
 @given_by(play)
 async def test_an_index_by_other_rules_is_not_used_until_it_is_made_anew(node: Node, session: Session) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(collators, "rules_version", lambda locale: "999.1")
-        collators.index_key.cache_clear()
+        patch.setattr(icu, "rules_version", lambda library, locale: "999.1")
+        orders._rules.cache_clear()
         other = session_of(node)
         await run(other, "create table new_catalog ()")
         assert await run(other, FOUND) == [(7,)], "the table is read"
@@ -48,7 +48,7 @@ async def test_an_index_by_other_rules_is_not_used_until_it_is_made_anew(node: N
         await run(other, "reindex table t")
         assert (await failure(other, "insert into t values (0, 'USER7@example.com')")).sqlstate == "23505"
         assert "t_email_key" in str(await run(other, f"explain {FOUND}"))
-    collators.index_key.cache_clear()
+    orders._rules.cache_clear()
 
 
 @pytest.mark.parametrize(

@@ -21,8 +21,18 @@ from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, SubqueryIt
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
 from shardforge.sql.bind.tables import SYSTEM_COLUMNS as SYSTEM_COLUMNS
 from shardforge.sql.bind.tables import RowItem
-from shardforge.sql.bind.tree import Case, ColumnRef, Const, Expression, FieldSelect, NullTest, RowExpr, RowFact
-from shardforge.sql.catalog.collations import locale_of
+from shardforge.sql.bind.tree import (
+    Case,
+    Collated,
+    ColumnRef,
+    Const,
+    Expression,
+    FieldSelect,
+    NullTest,
+    RowExpr,
+    RowFact,
+)
+from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import STORED_FIELD, stored_field
@@ -128,7 +138,9 @@ def _or_variable(scope: Scope, names: list[str], column: Expression | None, loca
             location,
             detail="It could refer to either a PL/pgSQL variable or a table column.",
         )
-    if isinstance(variable, FieldSelect) and locale_of(scope.shared.field_collation(variable)) is not None:
+    if isinstance(variable, Collated) or (
+        isinstance(variable, FieldSelect) and order_of(scope.shared.field_collation(variable))
+    ):
         scope.shared.by_language = True
     return column if variable is None else variable
 

@@ -109,4 +109,6 @@ def _domain_cast(shared: Shared, value: Expression, oid: int) -> Expression:
     assert schema is not None, "a type's schema exists while the type does"
     shown = user_type_name(domain, catalog, shared.env.search_path)
     not_null = any(part.not_null for part in chain)
-    return DomainCast(value, oid, schema.name, domain.name, shown, not_null, checks, value.type, value.typmod)
+    return DomainCast(
+        value, oid, schema.name, domain.name, shown, not_null, checks, value.type, value.typmod, domain.collation
+    )

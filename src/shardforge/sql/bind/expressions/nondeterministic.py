@@ -26,9 +26,9 @@ _OF_KEYS: Final = dict.fromkeys((67, 1048, 62, 240, 247), _EQUAL) | dict.fromkey
 _MIN: Final = {oids.BPCHAR: 2245}
 _MIN_OF_TEXT: Final = 2145
 
+_LIKE, _NOT_LIKE = ("textlike", "namelike"), ("textnlike", "namenlike")
 _SEARCHES: Final = "substring searches"
 _PATTERNS: Final = {
-    **dict.fromkeys(("textlike", "textnlike", "bpcharlike", "bpcharnlike", "namelike", "namenlike"), "LIKE"),
     **dict.fromkeys(("texticlike", "texticnlike", "bpchariclike", "bpcharicnlike"), "ILIKE"),
     **dict.fromkeys(("textpos", "replace_text", "split_part", "text_starts_with"), _SEARCHES),
     **dict.fromkeys(("text_to_array", "text_to_array_null", "text_to_table", "text_to_table_null"), _SEARCHES),
@@ -116,6 +116,10 @@ def _call(call: tree.Call, locale: str | None) -> Change | None:
         return lambda made: replace(made, proc=proc, args=_each(made.args, [locale] * 2), name=row.proname)
     known = pgdata.proc_by_oid(call.proc)
     source = "" if known is None else known.prosrc
+    if source in _LIKE:
+        return lambda made: tree.CollatedCall("like", made.args, locale, oids.BOOL)
+    if source in _NOT_LIKE:
+        return lambda made: tree.BoolOp("not", (tree.CollatedCall("like", made.args, locale, oids.BOOL),))
     pattern = "regular expressions" if source.startswith(("textregex", "texticregex", "regexp_")) else ""
     if pattern or source in _PATTERNS:
         what = pattern or _PATTERNS[source]

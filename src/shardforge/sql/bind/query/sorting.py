@@ -66,7 +66,8 @@ def sort_key(scope: Scope, expression: Expression, node: Node, location: int | N
     if direction == "SORTBY_USING":
         operator = node["useOp"][-1]["String"]["sval"]
         by_bytes = operator in ("~<~", "~>~") and expression.type in (oids.TEXT, oids.VARCHAR, oids.BPCHAR)
-        if by_bytes and scope.shared.by_language:
+        if by_bytes:
+            scope.shared.by_language = True
             expression = Collated(expression, "C", expression.type, expression.typmod)
         if operator not in ("<", ">") and not by_bytes:
             raise scope.shared.error(

@@ -69,7 +69,7 @@ class Call(KeepsFacts):
     variadic: bool = False
     """Whether the last argument is the array of a VARIADIC parameter, in a function of the database's own."""
     collation: str = ""
-    """The collation of texts in the body of a user-defined function: the arguments', if that has a language."""
+    """The collation of texts in the body of a user-defined function: the arguments', unless that is the default."""
 
 
 @tree_node
@@ -173,6 +173,7 @@ class DomainCast:
     checks: tuple[tuple[str, Expression], ...]
     type: int
     typmod: int = -1
+    collation: str = ""
 
 
 @tree_node
@@ -195,15 +196,30 @@ class Collated:
     collation: str
     type: int
     typmod: int = -1
+    explicit: bool = True
+    """False for the collation of a variable or a virtual column, which no clause of the statement names."""
 
 
 @tree_node
 class CollationKey:
-    """Bytes that are ordered as the text is by the rules of a language."""
+    """A value whose usual order is that of `arg` in an order of texts (`types.collation.values`)."""
 
     arg: Expression
-    locale: str
+    order: str
     type: int = 17
+    typmod: int = -1
+    fields: tuple[str, ...] = ()
+    """The order of each field of a row, where they are known."""
+
+
+@tree_node
+class CollatedCall:
+    """A strict, immutable function whose result depends on an order. It is no `Call`, so no index takes it for one."""
+
+    name: str
+    args: tuple[Expression, ...]
+    order: str
+    type: int
     typmod: int = -1
 
 
@@ -280,7 +296,7 @@ class MinMax:
     args: tuple[Expression, ...]
     type: int
     typmod: int = -1
-    locale: str | None = None
+    order: str = ""
 
 
 @tree_node
@@ -408,6 +424,8 @@ class AggregateCall:
     direct_args: tuple[Expression, ...] = ()
     """Ordered-set aggregates: the arguments before WITHIN GROUP."""
     typmod: int = -1
+    order: str = ""
+    """The order of texts by which min and max pick."""
 
 
 @tree_node
@@ -433,6 +451,7 @@ Expression: TypeAlias = (
     | DomainCast
     | Collated
     | CollationKey
+    | CollatedCall
     | RowFact
     | XmlValue
     | JsonExpression

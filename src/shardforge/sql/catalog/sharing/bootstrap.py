@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.collations import libc_order
 from shardforge.sql.catalog.descriptors import (
     DEFAULT_CTYPE,
     FIRST_USER_OID,
@@ -59,12 +60,12 @@ TEMPLATES: Final = (
 """The template databases. CREATE DATABASE copies template1 by default."""
 
 
-async def prepare(coordinator: Coordinator) -> None:
-    """Write what is missing."""
+async def prepare(coordinator: Coordinator, locale: str) -> None:
+    """Write what is missing. `locale` is that of a new cluster's databases, or ""."""
 
     async def write(transaction: Transaction) -> list[Role]:
         _, counter = await transaction.claim(codec.OID_COUNTER)  # keeps the processes apart
-        created, old = await _missing(coordinator)
+        created, old = await _missing(coordinator, locale)
         await write_changes(transaction, created)
         rows = {codec.descriptor_key("role", 0, r.id): codec.encode_row(0, replace(r, checked=True)) for r in old}
         await put_locked(transaction, rows)
@@ -72,7 +73,7 @@ async def prepare(coordinator: Coordinator) -> None:
             transaction.put(codec.OID_COUNTER, codec.encode(FIRST_USER_OID + 1))
         return old
 
-    old = await transact(coordinator, write) if any(await _missing(coordinator)) else []
+    old = await transact(coordinator, write) if any(await _missing(coordinator, locale)) else []
     names = [role.name for role in old if role.superuser and role.id != SUPERUSER]
     if names:
         log.warning(
@@ -82,19 +83,19 @@ async def prepare(coordinator: Coordinator) -> None:
         )
 
 
-async def _missing(coordinator: Coordinator) -> tuple[list[Change], list[Role]]:
+async def _missing(coordinator: Coordinator, locale: str) -> tuple[list[Change], list[Role]]:
     """The objects to be made, and the roles whose rights are not written down yet."""
     stored = await stored_rows(coordinator, codec.kind_prefix("database"), codec.kind_prefix("role"))
     found = [codec.decode_row(row)[1] for rows in stored for _, row in rows]
-    created = [] if found else _first_objects()
+    created = [] if found else _first_objects(locale)
     # Release 0.1.0 had no templates. Where a log exists they were made, whatever users have done to them since.
     has_templates = any(isinstance(one, Database) and one.template for one in found)
     if not has_templates and await coordinator.read_latest(POSITION_KEY) is None:
-        created += _with_schemas(TEMPLATES)
+        created += _with_schemas(TEMPLATES, "" if found else locale)
     return created, [one for one in found if isinstance(one, Role) and not one.checked]
 
 
-def _first_objects() -> list[Change]:
+def _first_objects(locale: str) -> list[Change]:
     role = Role(
         id=SUPERUSER,
         name="shardforge",
@@ -114,10 +115,14 @@ def _first_objects() -> list[Change]:
         ),
         Database(id=FIRST_USER_OID, name="shardforge", ctype=DEFAULT_CTYPE),
     )
-    return [Change("role", 0, role.id, role), *_with_schemas(databases)]
+    return [Change("role", 0, role.id, role), *_with_schemas(databases, locale)]
 
 
-def _with_schemas(databases: Iterable[Database]) -> list[Change]:
+def _with_schemas(databases: Iterable[Database], locale: str) -> list[Change]:
+    if locale:
+        order = libc_order(locale)
+        assert order is not None, "the node has checked its configuration"
+        databases = [replace(one, collate=locale, ctype=locale, text_order=order) for one in databases]
     return [change for one in databases for change in (Change("database", 0, one.id, one), _public_schema(one.id))]
 
 

@@ -24,10 +24,11 @@ from shardforge.sql.ddl.backfill.by_rows import build_index
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, find, find_table, schema_of, strings
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.definition import check_collation, sort_keys_of
+from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.ddl.tables.storage_options import check_class_options, kept, read_options
+from shardforge.sql.ddl.tables.text_orders import with_order, with_text_order
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
@@ -107,7 +108,7 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     check_unique(table, index)
     if method in _IN_ORDER:
         check_kept(index)
-    return build.with_index(table, index), index
+    return with_text_order(ddl, table, build.with_index(table, index)), index
 
 
 def _is_nondeterministic_expression(table: Table, part: IndexColumn) -> bool:
@@ -165,13 +166,11 @@ def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
     if "collation" in node:
         wanted = check_collation(ddl, {"collname": node["collation"]}, type_oid)
         part = replace(part, collation="" if wanted == collation_below(table, part) else wanted or "default")
-    if method in ("btree", "hash") and expression is None:
-        part = replace(part, sort_keys=sort_keys_of(part.collation or collation_below(table, part)))
     if "opclass" in node:
         check_class_options(node.get("opclassopts", []))
         named = class_named(method, strings(node["opclass"])[-1], type_oid, sources)
         part = replace(part, operator_class="" if named == default_class(method, type_oid) else named.opcname)
-    return part
+    return with_order(ddl, table, part, method)
 
 
 def _check_unordered(method: str, node: Node, type_oid: int, sources: frozenset[str]) -> None:

@@ -1,7 +1,8 @@
 """REINDEX: the entries of an index are written anew under another number, and the old ones are removed.
 
 Every write keeps a table's indexes up. So this is for an index that CREATE INDEX CONCURRENTLY left not valid, or one
-that is suspected to be wrong. The rows themselves are the primary key's index; they have nothing to be made from.
+that is suspected to be wrong. The rows themselves are the primary key's index; they are written anew only
+if the key's texts are not yet in the order of their collation.
 With CONCURRENTLY a twin is built beside the old index. The two then exchange their entries, and the twin is dropped.
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ExecReindex).
 """
@@ -16,18 +17,19 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, TransactionError
 from shardforge.ids import TableId
 from shardforge.sql.bind.partitions import partitions_of, with_partitions
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import MAINTAIN_ALL
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import build_index, entries_of
+from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.indexes.concurrently import IndexId, locked
 from shardforge.sql.ddl.names import find, is_on, missing, schema_of
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import replace_index, with_index
-from shardforge.sql.functions.strings.collators import NONDETERMINISTIC, index_keys
+from shardforge.sql.ddl.tables.text_orders import renewed
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.stored.chosen_names import object_names
 
@@ -66,7 +68,7 @@ def plan(ddl: Ddl, node: Node) -> Plan:
         if kind == "REINDEX_OBJECT_INDEX":
             if not isinstance(found, IndexRelation):
                 raise QueryError(f'"{found.name}" is not an index', "42809")
-            rebuilds = list(_with_parts(ddl, found.table, found.index))
+            rebuilds = list(_with_parts(ddl, found.table, found.index, concurrently=concurrently))
             partitioned = found.table.partitioning is not None
         else:
             if not isinstance(found, (Table, VirtualTable)):
@@ -124,24 +126,24 @@ def _owned_tables(ddl: Ddl, node: Node) -> Iterator[Table]:
 
 def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iterator[IndexId]:
     for table in tables:
-        for index in table.indexes[1:] if table.partitioning is None else ():
+        for index in table.indexes if table.partitioning is None else ():
             if concurrently and index.state != "public":  # else each failed attempt would double its leftovers
                 name = f"{schema_of(ddl, table).name}.{index.name}"
                 ddl.ctx.notice("WARNING", "0A000", f'cannot reindex invalid index "{name}" concurrently, skipping')
-            else:
+            elif _is_rebuilt(ddl, table, index, concurrently=concurrently):
                 yield IndexId(table.id, index.id)
 
 
-def _with_parts(ddl: Ddl, table: Table, index: Index) -> Iterator[IndexId]:
+def _with_parts(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> Iterator[IndexId]:
     """An index, or those of the partitions that are its parts."""
     if table.partitioning is None:
-        if not index.primary:
+        if _is_rebuilt(ddl, table, index, concurrently=concurrently):
             yield IndexId(table.id, index.id)
         return
     for part in partitions_of(ddl.catalog, table):
         for below in part.indexes:
             if below.parent == index.id:
-                yield from _with_parts(ddl, part, below)
+                yield from _with_parts(ddl, part, below, concurrently=concurrently)
 
 
 async def reindex(ddl: Ddl, node: Node) -> str:
@@ -154,14 +156,9 @@ async def reindex(ddl: Ddl, node: Node) -> str:
     return "REINDEX"
 
 
-def _renewed(index: Index) -> tuple[IndexColumn, ...]:
-    """The columns of an index, with sort keys by the rules that this system has now."""
-    return tuple(
-        replace(part, sort_keys=index_keys(part.sort_keys[part.sort_keys.index(NONDETERMINISTIC) :]))
-        if part.sort_keys
-        else part
-        for part in index.columns
-    )
+def _is_rebuilt(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> bool:
+    """A primary key is written anew only to get another order, and only under the lock."""
+    return not index.primary or (not concurrently and renewed(ddl, table, index) != index.columns)
 
 
 async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
@@ -171,11 +168,15 @@ async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
         return
     table, old = found
     await refuse_in_use(ddl, table, "REINDEX TABLE")
-    new = replace(old, number=TableId(await ddl.new_oid()), state="public", columns=_renewed(old))
-    entries = entries_of(table, old)
-    await ddl.mark_dropped(entries.table, entries.indexes)
     with ddl.permitted():  # the owner of the database or schema may do it too
-        await build_index(ddl, replace_index(table, new), new)
+        if old.primary:
+            indexes = tuple(replace(index, columns=renewed(ddl, table, index)) for index in table.indexes)
+            await rewrite_columns(ddl, table, replace(table, indexes=indexes), {})
+        else:
+            new = replace(old, number=TableId(await ddl.new_oid()), state="public", columns=renewed(ddl, table, old))
+            entries = entries_of(table, old)
+            await ddl.mark_dropped(entries.table, entries.indexes)
+            await build_index(ddl, replace_index(table, new), new)
     _tell(ddl, old, verbose=verbose)
 
 
@@ -190,7 +191,7 @@ async def declare_twin(ddl: Ddl, one: IndexId) -> IndexId | None:
         old,
         id=oid,
         number=oid,
-        columns=_renewed(old),
+        columns=renewed(ddl, table, old),
         name=_twin_name(ddl, table, old, "ccnew"),
         state="delete_only",
         constraint=False,

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import bind_default, tree
 from shardforge.sql.bind.tables import bind_generated
-from shardforge.sql.catalog.collations import is_nondeterministic
+from shardforge.sql.catalog.collations import is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Column, ForeignKey, Index, IndexColumn, Table
 from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -33,8 +33,9 @@ from shardforge.sql.ddl.privileges.policies import check_no_policy
 from shardforge.sql.ddl.replication.following import check_not_filtered
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.definition import check_collation
+from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
+from shardforge.sql.ddl.tables.text_orders import with_order, with_text_order
 from shardforge.sql.ddl.types import column_type
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored
 from shardforge.sql.execute.constraints.key_types import check_comparable
@@ -75,7 +76,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         new = build.replace_column(new, column.new)
         _check_default(ddl, column.new)
     check_not_member(ddl, table, new.columns)
-    new = _rebound(ddl, table, new)
+    new = with_text_order(ddl, table, _rebound(ddl, table, new))
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
     keys = _foreign_keys(ddl, new, {i: column.kept for i, column in columns.items()})
     written = {i: column for i, column in columns.items() if not column.kept}
@@ -137,7 +138,7 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
         )
     if column.id in table.sharding.shard_key:
         raise unsupported(f'changing the type of shard_key column "{column.name}"')
-    collation = check_collation(ddl, node["collClause"], type_oid) if "collClause" in node else ""
+    collation = column_collation(ddl, node, type_oid, domain)
     changed = replace(column, type_oid=type_oid, typmod=typmod, domain=domain, collation=collation)
     if column.identity and type_oid not in (20, 21, 23):
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
@@ -146,9 +147,9 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
         bind_generated(changed, table, expressions.environment(ddl))
         return Retyped(column, changed, tree.Const(None, type_oid), type_oid == column.type_oid, assigned=False)
     value = _conversion(ddl, table, changed, node)
-    return Retyped(
-        column, changed, value, "raw_default" not in node and _same_values(column, changed), "raw_default" not in node
-    )
+    default = ddl.catalog.database.text_order
+    same = _same_values(column, changed) and order_of(column.collation, default) == order_of(collation, default)
+    return Retyped(column, changed, value, "raw_default" not in node and same, "raw_default" not in node)
 
 
 def _check_no_views(ddl: Ddl, table: Table, column: Column) -> None:
@@ -259,7 +260,10 @@ def _rebound(ddl: Ddl, old: Table, new: Table) -> Table:
         shown = before.collation or collation_below(old, before)
         if before.collation and shown == (collation_below(new, after) or "default"):
             after = replace(after, collation="")
-        return after
+        # Only a change that rewrites the table changes the order that the column asks for.
+        wanted = with_order(ddl, new, after, index.method)
+        former = with_order(ddl, old, before, index.method)
+        return after if (wanted.order, wanted.sort_keys) == (former.order, former.sort_keys) else wanted
 
     return replace(
         new,

@@ -37,6 +37,7 @@ from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_indexes
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
+from shardforge.sql.ddl.tables.text_orders import with_text_order
 from shardforge.sql.ddl.tables.typed_tables import table_type
 from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.types.registry import type_by_oid
@@ -158,6 +159,7 @@ async def _build(
         type_oid=row_type,
         array_type_oid=row_type + 1,
         storage_id=oid,
+        text_order=ddl.catalog.database.text_order or None,
         options=kept(options),
         temporary_session=schema.temporary_session,
     )
@@ -171,7 +173,8 @@ async def _build(
     for column in definition.columns:
         table = build.add_generated(ddl, table, column)
     if partition_by is not None:
-        table = replace(table, partitioning=partitions.read_partitioning(ddl, table, partition_by))
+        partitioning = partitions.read_partitioning(ddl, table, partition_by)
+        table = with_text_order(ddl, table, replace(table, partitioning=partitioning))
     inherited = {check.name for check in definition.checks if check.inherited}
     for check in definition.checks:
         if check.name in inherited and not check.inherited:

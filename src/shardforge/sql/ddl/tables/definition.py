@@ -11,13 +11,12 @@ from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.catalog.collations import collatable, is_nondeterministic, locale_of
+from shardforge.sql.catalog.collations import collatable, order_of
 from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, position_of, strings
 from shardforge.sql.ddl.types import column_type, serial_type
-from shardforge.sql.functions.strings.collators import index_keys
 from shardforge.sql.types.registry import format_type
 
 _CONTRADICTIONS: Final = {
@@ -162,8 +161,7 @@ def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDef
     else:
         type_oid, typmod, domain = column_type(ddl, node["typeName"], name)
     column = ColumnDefinition(name, type_oid, typmod, domain=domain, serial=bool(serial), not_null=bool(serial))
-    if node.get("collClause"):
-        column.collation = check_collation(ddl, node["collClause"], type_oid)
+    column.collation = column_collation(ddl, node, type_oid, domain)
     into.columns.append(column)
     _Constraints(table, column, into, nullability=True if serial else None).read(
         [item["Constraint"] for item in node.get("constraints", [])]
@@ -222,9 +220,12 @@ def check_collation(ddl: Ddl, node: Node, type_oid: int) -> str:
     return "" if found == "default" else found
 
 
-def sort_keys_of(collation: str) -> str:
-    """The `sort_keys` of an index column with this collation."""
-    return index_keys(locale_of(collation) or "") if is_nondeterministic(collation) else ""
+def column_collation(ddl: Ddl, node: Node, type_oid: int, domain: int) -> str:
+    """The collation of a ColumnDef: that of its COLLATE, or its domain's if that has not the default order."""
+    if node.get("collClause"):
+        return check_collation(ddl, node["collClause"], type_oid)
+    found, default = ddl.catalog.domain_by_id(domain & ~1) if domain else None, ddl.catalog.database.text_order
+    return found.collation if found is not None and order_of(found.collation, default) != default else ""
 
 
 def output_collation(column: OutputColumn) -> str:
@@ -241,7 +242,7 @@ def output_collation(column: OutputColumn) -> str:
 def check_byte_order(ddl: Ddl, node: Node, type_oid: int, place: str) -> str:
     """The same, where only byte order can be had. Raises: 42704, 0A000."""
     name = check_collation(ddl, node, type_oid)
-    if locale_of(name) is not None:
+    if order_of(name):
         raise unsupported(f"the order of a language in {place}", position=position_of(node))
     return name
 

@@ -14,11 +14,10 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
-from shardforge.keys import can_be_key, key_encoder
+from shardforge.keys import can_be_key
 from shardforge.sql.bind import bind_default
 from shardforge.sql.bind.partitions import attnums_in, partitions_of
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.collations import locale_of
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, IndexColumn, Table, Trigger
 from shardforge.sql.catalog.partitioning import (
     ABOVE_ALL,
@@ -28,6 +27,7 @@ from shardforge.sql.catalog.partitioning import (
     PartitionBound,
     PartitionColumn,
     Partitioning,
+    bound_encoder,
     overlapping,
 )
 from shardforge.sql.ddl.backfill.by_rows import (
@@ -47,12 +47,13 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
 from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition, KeyDefinition
 from shardforge.sql.ddl.tables.partition_keys import check_indexes, columns_in
+from shardforge.sql.ddl.tables.text_orders import order_of_part
 from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.stored.chosen_names import index_names, object_names
-from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.collation.orders import recorded
 from shardforge.sql.types.registry import format_type, output_function
 from shardforge.sql.virtual.indexes import is_valid
 
@@ -86,10 +87,9 @@ def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")
         if part.sort_keys:
             raise unsupported("partitioning by a column with a nondeterministic collation")
-        if strategy == RANGE and locale_of(part.collation or collation_below(table, part)) is not None:
-            raise unsupported("partitioning by ranges in the order of a language")
+        order = recorded(order_of_part(ddl, table, part)) if strategy == RANGE else ""
         columns.append(
-            PartitionColumn(part.column_id, part.expression, part.type_oid, part.operator_class, part.collation)
+            PartitionColumn(part.column_id, part.expression, part.type_oid, part.operator_class, part.collation, order)
         )
         _check_computed_from(table, columns_in(ddl, table, columns[-1]))
     return Partitioning(strategy, tuple(columns))
@@ -124,7 +124,7 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
         bound = _hash_bound(parent, node)
     elif strategy == LIST:
         [column] = partitioning.columns
-        encode = key_encoder([(column.type_oid, False, False)])
+        encode = bound_encoder([column])
         values = [await _value(ddl, parent, column, datum) for datum in node["listdatums"]]
         texts = dict.fromkeys(_shown(value, column.type_oid) for value in values)
         keys = tuple(dict.fromkeys(encode([value]) for value in values))
@@ -197,7 +197,7 @@ async def _edge(ddl: Ddl, parent: Table, datums: list[Node]) -> tuple[bytes, str
         value = await _value(ddl, parent, column, datum)
         if value is None:
             raise QueryError("cannot specify NULL in range bound", "42P17")
-        key += key_encoder([(column.type_oid, False, False)])([value])
+        key += bound_encoder([column])([value])
         texts.append(_shown(value, column.type_oid))
     return key, f"({', '.join(texts)})"
 
@@ -426,7 +426,7 @@ def same_definition(table: Table, index: Index, partition: Table, own: Index) ->
     """Whether an index of a partition has the entries that one of its table asks for, in whatever order."""
 
     def unordered(columns: tuple[IndexColumn, ...]) -> list[IndexColumn]:
-        return [replace(part, descending=False, nulls_first=False) for part in columns]
+        return [replace(part, descending=False, nulls_first=False, order="") for part in columns]
 
     columns, include = _columns_for(table, partition, index)
     facts = ("unique", "predicate", "method", "deferrable", "nulls_not_distinct", "exclusion")

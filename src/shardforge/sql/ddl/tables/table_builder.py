@@ -39,9 +39,9 @@ from shardforge.sql.ddl.tables.definition import (
     ColumnDefinition,
     ForeignKeyDefinition,
     KeyDefinition,
-    sort_keys_of,
 )
 from shardforge.sql.ddl.tables.partition_keys import check_unique
+from shardforge.sql.ddl.tables.text_orders import with_order, with_text_order
 from shardforge.sql.execute.constraints.key_types import check_comparable
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.stored.chosen_names import object_names
@@ -166,7 +166,7 @@ def add_generated(ddl: Ddl, table: Table, wanted: ColumnDefinition) -> Table:
     column, text = replace(column, virtual=wanted.virtual), wanted.generated_text
     if wanted.generated is not None:
         text = expressions.generated(ddl, table, column, wanted.generated)
-    return replace_column(table, replace(column, generated=text))
+    return with_text_order(ddl, table, replace_column(table, replace(column, generated=text)))
 
 
 def replace_column(table: Table, column: Column) -> Table:
@@ -292,7 +292,7 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
         id=oid,
         name=name,
         number=1 if placing else oid,
-        columns=tuple(IndexColumn(c.id, type_oid=c.type_oid, sort_keys=sort_keys_of(c.collation)) for c in columns),
+        columns=tuple(with_order(ddl, table, IndexColumn(c.id, type_oid=c.type_oid)) for c in columns),
         unique=not wanted.deferrable,
         primary=placing,
         constraint=True,
@@ -369,7 +369,7 @@ async def add_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
     """The table with a CHECK constraint. Raises: 42710, 42804, and what binding raises."""
     if wanted.name in table.constraint_names():
         raise duplicate_constraint(wanted.name, table.name)
-    return replace(table, checks=(*table.checks, await new_check(ddl, table, wanted)))
+    return with_text_order(ddl, table, replace(table, checks=(*table.checks, await new_check(ddl, table, wanted))))
 
 
 async def new_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Check:

@@ -10,20 +10,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.collations import UTF8, libc_collations
+from shardforge.sql.catalog.collations import PROVIDERS, UTF8, builtin_locale, libc_order
 from shardforge.sql.catalog.named_objects import Collation
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object, creation_place
 from shardforge.sql.ddl.names import checked_name, position_of, strings
 from shardforge.sql.ddl.usertypes.text_search import option_text
-from shardforge.sql.functions.strings.collators import collation_key, rules_version
+from shardforge.sql.types.collation.orders import FOR_LIBC, NONDETERMINISTIC, version_of
 
 _OPTIONS: Final = frozenset(
     {"from", "locale", "lc_collate", "lc_ctype", "provider", "deterministic", "version"}
 )  # fmt: skip
-_BYTE_ORDERS: Final = frozenset({"C", "POSIX", "C.UTF-8", "C.utf8"})
-"""Locales of the C library that every system has."""
 
 
 async def create_collation(ddl: Ddl, node: Node) -> str:
@@ -49,9 +47,12 @@ async def create_collation(ddl: Ddl, node: Node) -> str:
         made = replace(copied, comment=None, version=1)
     else:
         made = _described({name: option_text(value) for name, value in given.items()})
-    if made.provider == "i" and made.locale is not None:
-        collation_key(made.locale)
-        made = replace(made, library=made.library or rules_version(made.locale))
+    version = _version(made)
+    made = replace(made, library=made.library or version)
+    if made.provider == "c" and ddl.records_orders:
+        made = replace(made, order=libc_order(made.locale or "C") or "")
+        if made.order.startswith(FOR_LIBC):
+            ddl.notice(f"locale \"{made.locale}\" has ICU's order here, which may differ from the C library's")
     await ddl.put(replace(made, id=await ddl.new_oid(), name=checked_name(name), schema_id=schema.id, owner=ddl.owner))
     return "CREATE COLLATION"
 
@@ -75,35 +76,43 @@ def _described(given: dict[str, str]) -> Collation:
         detail = "LOCALE cannot be specified together with LC_COLLATE or LC_CTYPE."
         raise QueryError("conflicting or redundant options", "42601", detail=detail)
     provider = given.get("provider", "libc").lower()
-    if provider not in ("icu", "libc"):
+    if provider not in PROVIDERS:
         raise QueryError(f"unrecognized collation provider: {given['provider']}", "42P17")
     deterministic = given.get("deterministic", "true").lower()
     if deterministic not in ("true", "on", "false", "off"):
         raise QueryError("deterministic requires a Boolean value", "42601")
     is_nondeterministic = deterministic in ("false", "off")
+    if provider != "libc" and "locale" not in given:
+        raise QueryError('parameter "locale" must be specified', "42P17")
     if provider == "icu":
-        if "locale" not in given:
-            raise QueryError('parameter "locale" must be specified', "42P17")
         return Collation(
             0, "", 0, "i", given["locale"], deterministic=not is_nondeterministic, library=given.get("version")
         )
     if is_nondeterministic:
         raise QueryError("nondeterministic collations not supported with this provider", "0A000")
+    if provider == "builtin":
+        return Collation(0, "", 0, "b", builtin_locale(given["locale"]), encoding=UTF8)
     locales = [given.get(name) or given.get("locale") for name in ("lc_collate", "lc_ctype")]
     for name, locale in zip(("lc_collate", "lc_ctype"), locales, strict=True):
         if locale is None:
             raise QueryError(f'parameter "{name}" must be specified', "42P17")
-        if locale not in _BYTE_ORDERS and locale not in libc_collations():
+        if libc_order(locale) is None:
             raise unsupported(
                 f'locale "{locale}" of the C library', hint="Use provider = icu, which has the order of every language."
             )
     return Collation(0, "", 0, "c", locales[0], locales[1], encoding=UTF8)
 
 
+def _version(collation: Collation) -> str | None:
+    """The version of the rules that ICU has for a collation now. Raises: 22023, 0A000."""
+    prefix = "" if collation.deterministic else NONDETERMINISTIC
+    return version_of(prefix + (collation.locale or "und")) if collation.provider == "i" else None
+
+
 async def refresh_version(ddl: Ddl, node: Node) -> str:
     """ALTER COLLATION ... REFRESH VERSION."""
     found = await altered_object(ddl, strings(node["collname"]), Collation)
-    now = rules_version(found.locale) if found.provider == "i" and found.locale is not None else None
+    now = _version(found)
     if now == found.library:
         ddl.notice("version has not changed")
     else:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.collations import column_order
 from shardforge.sql.catalog.descriptors import RangeType
 from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.ddl.context import Ddl, Node
@@ -49,8 +50,11 @@ async def create_range(ddl: Ddl, node: Node) -> str:
             hint="You must specify an operator class for the range type or define a default operator class for the"
             " subtype.",
         )
+    named = ""
     if "collation" in given:
-        check_byte_order(ddl, {"collname": given["collation"]["names"]}, written.oid, "a range type")
+        named = check_byte_order(ddl, {"collname": given["collation"]["names"]}, written.oid, "a range type")
+    if column_order(named, written.oid, ddl.catalog.database.text_order):
+        raise unsupported("the order of a language in a range type", hint='Say COLLATION = "C".')
     oid = range_type_oid(written.oid, await ddl.new_oid())
     if not oid:
         raise unsupported(f"a range type over type {shown}")

@@ -11,11 +11,12 @@ from decimal import Decimal
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.collations import is_nondeterministic, locale_of
+from shardforge.sql.catalog.collations import is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Column, ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import column_of
-from shardforge.sql.functions.strings.collators import collation_key, index_keys
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.orders import recorded
+from shardforge.sql.types.collation.values import value_key
 from shardforge.sql.types.registry import coercion, format_type, sort_key
 
 Values = tuple[Any, ...]
@@ -84,8 +85,7 @@ def _assigned(theirs: int, column: Column) -> Convert | None:
 def _identity(column: Column) -> Convert | None:
     if not is_nondeterministic(column.collation):
         return sort_key(column.type_oid)
-    key = collation_key(locale_of(column.collation) or "")
-    return (lambda value: key(_unpadded(value))) if column.type_oid == oids.BPCHAR else key
+    return value_key(order_of(column.collation), column.type_oid)
 
 
 def _each(converts: Sequence[Convert | None]) -> Callable[[Sequence[Any]], Values]:
@@ -112,7 +112,7 @@ class KeyTypes:
         self.searchable = not any(column.type_oid in _TEXTS and oid == oids.BPCHAR for column, oid in pairs)
         """Whether values can be found as a referring column has them: not those with other blanks."""
         self._collations = {
-            attnum: index_keys(locale_of(other.collation) or "") if is_nondeterministic(other.collation) else ""
+            attnum: recorded(order_of(other.collation)) if is_nondeterministic(other.collation) else ""
             for attnum, other in zip(key.columns, others, strict=True)
         }
         self._integral = [i for i, (c, oid) in enumerate(pairs) if c.type_oid in _INTEGERS and oid == oids.NUMERIC]

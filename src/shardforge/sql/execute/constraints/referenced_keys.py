@@ -8,8 +8,8 @@ from typing import Any
 from shardforge.errors import unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
-from shardforge.sql.execute.dml.rowwriter import with_text_keys
 from shardforge.sql.plan.table_changes import Referenced
+from shardforge.sql.types.collation.values import keys_in
 
 
 class ReferencedKeys:
@@ -23,10 +23,9 @@ class ReferencedKeys:
         order = {attnum: place for place, attnum in enumerate(referenced.key.target_columns)}
         self._order = [order[part.column_id] for part in referenced.index.columns]
         columns = [column_of(referenced.target, part.column_id) for part in referenced.index.columns]
-        self._types = [column.type_oid for column in columns]
-        self._sort_keys = [part.sort_keys for part in referenced.index.columns]
-        self._nondeterministic = any(is_nondeterministic(column.collation) for column in columns)
-        if any(is_nondeterministic(c.collation) != bool(k) for c, k in zip(columns, self._sort_keys, strict=True)):
+        orders = [part.sort_keys for part in referenced.index.columns]
+        self._keyed = keys_in(orders, [column.type_oid for column in columns]) if any(orders) else None
+        if any(is_nondeterministic(c.collation) != bool(k) for c, k in zip(columns, orders, strict=True)):
             raise unsupported("a foreign key to a column whose unique index has another collation")
         self._shard = [order[attnum] for attnum in space.shard_key] if set(space.shard_key) <= set(order) else []
         self.primary = referenced.index.primary
@@ -37,8 +36,8 @@ class ReferencedKeys:
         parts = self._parts
         if parts is None:
             own = [values[place] for place in self._order]
-            if self._nondeterministic:
-                own = with_text_keys(own, self._sort_keys, self._types)
+            if self._keyed is not None:
+                own = self._keyed(own)
             return self._encode(own, [values[place] for place in self._shard])
         found = parts.map.find([values[place] for place in parts.places])
         if found is None:

@@ -18,7 +18,8 @@ from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Span
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.dml.rowwriter import RowWriter, picker, with_text_keys
+from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
+from shardforge.sql.types.collation.values import keys_in
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 
 
@@ -95,15 +96,15 @@ class ReferringRows:
         columns = index.columns[: len(self._key.columns)]
         leading = [order[part.column_id] for part in columns]
         kept, types = [part.sort_keys for part in columns], [part.type_oid for part in columns]
-        is_nondeterministic = any(kept)
+        keyed = keys_in(kept, types) if any(kept) else None
         spans: list[Span] = []
         for item in each(keys):
             sought = self._types.sought(item)
             if sought is None:
                 continue
             values = [sought[place] for place in leading]
-            if is_nondeterministic:
-                values = with_text_keys(values, kept, types)
+            if keyed is not None:
+                values = keyed(values)
             spans += space.spans(values, shard=[sought[order[attnum]] for attnum in space.shard_key] or None)
             if len(spans) >= BATCH_ROWS:
                 yield spans

@@ -9,7 +9,7 @@ Invariant: `entries` of a row are the same whenever they are computed, so an ent
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -21,9 +21,8 @@ from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.inverted import term_class
-from shardforge.sql.functions.strings.collators import index_key
 from shardforge.sql.plan.table_forms import codec_of, space_of
-from shardforge.sql.types import oids
+from shardforge.sql.types.collation.values import keys_in
 from shardforge.sql.types.tid import Tid, tid_of
 from shardforge.storage.rows.rowcodec import RowCodec
 
@@ -186,15 +185,8 @@ class IndexWriter:
 
 
 def _keyed(values: Function, sort_keys: Sequence[str], types: Sequence[int]) -> Function:
-    return lambda row, ctx: with_text_keys(values(row, ctx), sort_keys, types)
-
-
-def with_text_keys(values: Iterable[Any], sort_keys: Sequence[str], types: Sequence[int]) -> list[Any]:
-    """Values of an index's columns, with the keys of texts of which different ones are equal. Raises: 0A000."""
-    return [
-        value if value is None or not kept else index_key(kept)(value.rstrip(" ") if oid == oids.BPCHAR else value)
-        for value, kept, oid in zip(values, sort_keys, types, strict=True)
-    ]
+    keyed = keys_in(sort_keys, types)
+    return lambda row, ctx: keyed(values(row, ctx))
 
 
 def _at(offset: int) -> Function:

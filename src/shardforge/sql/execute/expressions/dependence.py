@@ -38,7 +38,9 @@ _STEADY_FAMILIES: Final = ("arrays.", "datetime.", "json.build", "numbers.", "st
 _STEADY_FUNCTIONS: Final = ("current_setting", "current_user", "session_user")
 
 _OPERANDS: Final[dict[type, Callable[[Any], Collection[Any]]]] = {
-    **dict.fromkeys((tree.Call, tree.BoolOp, tree.Coalesce, tree.MinMax, tree.RowExpr), attrgetter("args")),
+    **dict.fromkeys(
+        (tree.Call, tree.CollatedCall, tree.BoolOp, tree.Coalesce, tree.MinMax, tree.RowExpr), attrgetter("args")
+    ),
     **dict.fromkeys((tree.DistinctTest, tree.NullIf), attrgetter("left", "right")),
     **dict.fromkeys(
         (

@@ -8,7 +8,6 @@ from typing import Any, Final
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.expressions import common_forms
-from shardforge.sql.execute.expressions.collation import key_function
 from shardforge.sql.execute.expressions.core import (
     Function,
     Layout,
@@ -16,7 +15,7 @@ from shardforge.sql.execute.expressions.core import (
     compile_optional,
     compiles,
 )
-from shardforge.sql.types.registry import sort_key
+from shardforge.sql.types.collation.values import comparable
 
 _SUBJECT: Final = ColumnId(-3)
 
@@ -149,7 +148,7 @@ def _coalesce(expression: tree.Coalesce, layout: Layout) -> Function:
 def _min_max(expression: tree.MinMax, layout: Layout) -> Function:
     args = [compile_expression(arg, layout) for arg in expression.args]
     pick = max if expression.greatest else min
-    key = sort_key(expression.type) if expression.locale is None else key_function(expression.locale, expression.type)
+    key = comparable(expression.order, expression.type)
 
     def min_max(row: Any, ctx: Any) -> Any:
         values = [value for arg in args if (value := arg(row, ctx)) is not None]

@@ -12,7 +12,7 @@ from shardforge.sql.plan.paths.prefixes import PrefixBound
 def _prefix_bound(expression: PrefixBound, layout: Layout) -> Function:
     arg = compile_expression(expression.arg, layout)
 
-    def bound(row: Any, ctx: Any) -> str | None:
+    def bound(row: Any, ctx: Any) -> Any:
         pattern = arg(row, ctx)
         return None if pattern is None else expression.of(pattern)
 

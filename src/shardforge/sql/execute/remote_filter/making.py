@@ -32,9 +32,11 @@ from shardforge.sql.execute.remote_filter.terms import (
     Term,
 )
 from shardforge.sql.plan.lazy import LazyColumn, leaves, may_run_early
+from shardforge.sql.types.collation.orders import recorded
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.valuecodec import fixed, variable
+from shardforge.versions import ClusterVersion
 
 ITEMS_MAX: Final = 4_096
 """Elements of a list; a longer one is not sent."""
@@ -178,6 +180,11 @@ class _Terms:
     def _relabel(self, expression: tree.Relabel, depth: int) -> Term:
         return terms.Relabel(self._term(expression.arg, depth), expression.type)
 
+    def _key(self, expression: tree.CollationKey, depth: int) -> Term:
+        if expression.fields or not self._run.exec.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+            raise _UnfitError
+        return terms.Key(self._term(expression.arg, depth), recorded(expression.order))
+
     def _logic(self, expression: tree.BoolOp, depth: int) -> Term:
         return terms.Logic(expression.op, self._all(expression.args, depth))
 
@@ -270,6 +277,7 @@ _MAKERS: Final[dict[type, Callable[[_Terms, Any, int], Term]]] = {
     tree.ColumnRef: _Terms._column,
     tree.Call: _Terms._call,
     tree.Relabel: _Terms._relabel,
+    tree.CollationKey: _Terms._key,
     tree.BoolOp: _Terms._logic,
     tree.NullTest: _Terms._null_test,
     tree.BooleanTest: _Terms._boolean_test,

@@ -21,6 +21,7 @@ from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.pushable import is_pushable
 from shardforge.sql.execute.remote_filter.terms import DEPTH_MAX, WEIGHT_MAX, Place, RemoteFilter, Term
 from shardforge.sql.pgdata import proc_by_oid
+from shardforge.sql.types.collation.values import key_type
 from shardforge.storage.rows.rowcodec import RowCodec
 
 REMOTE_FILTERS_KEPT: Final = 64
@@ -121,6 +122,8 @@ class _Conditions:
                 return _call(proc, self._all(args), oid)
             case terms.Relabel(arg=arg, oid=oid):
                 return tree.Relabel(made[arg], oid)
+            case terms.Key(arg=arg, order=order):
+                return tree.CollationKey(made[arg], order, key_type(made[arg].type))
             case terms.Logic(op=op, args=args):
                 if op not in ("and", "or", "not") or not args or (op == "not" and len(args) != 1):
                     raise NetworkError("a remote filter has logic that there is not")
@@ -147,7 +150,7 @@ def _places(term: Term) -> Sequence[Place]:
     match term:
         case terms.Call(args=args) | terms.Logic(args=args) | terms.Coalesce(args=args):
             return args
-        case terms.Relabel(arg=arg) | terms.IsNull(arg=arg) | terms.IsTruth(arg=arg):
+        case terms.Relabel(arg=arg) | terms.IsNull(arg=arg) | terms.IsTruth(arg=arg) | terms.Key(arg=arg):
             return (arg,)
         case terms.Distinct(left=left, right=right) | terms.AnyOf(left=left, array=right):
             return (left, right)

@@ -113,7 +113,14 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=11):
     procs: Sequence[tuple[int, int]]
 
 
-Term = Value | Column | Call | Relabel | Logic | IsNull | IsTruth | Distinct | AnyOf | Items | Coalesce | Rows
+class Key(msgspec.Struct, frozen=True, array_like=True, tag=12):
+    """The sort key of a value in a recorded order. It is sent from `ClusterVersion.V0_4` on."""
+
+    arg: Place
+    order: str
+
+
+Term = Value | Column | Call | Relabel | Logic | IsNull | IsTruth | Distinct | AnyOf | Items | Coalesce | Rows | Key
 
 
 class Owner(msgspec.Struct, frozen=True, array_like=True):

@@ -230,14 +230,8 @@ def _min(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementatio
 def _extreme(
     arg_types: tuple[int, ...], better: Callable[[Any, Any], bool], nan_aware: Callable[[Any, Any], Any]
 ) -> AggregateImplementation:
-    """Build min or max. A second argument, if any, is the sort key of the first."""
+    """Build min or max."""
     oid = arg_types[0]
-    if len(arg_types) == 2:
-
-        def keyed(state: Any, value: Any, key: Any) -> Any:
-            return (key, value) if state is None or better(key, state[0]) else state
-
-        return AggregateImplementation(_nothing, keyed, lambda state: None if state is None else state[1])
     if oid in (oids.FLOAT4, oids.FLOAT8, oids.NUMERIC):
         return _folded(nan_aware)
     key = sort_key(oid)
@@ -245,6 +239,11 @@ def _extreme(
         plain = _folded(lambda state, value: value if better(value, state) else state)
         best = max if better is operator.gt else min
         return replace(plain, many=lambda state, values: best(values) if state is None else best(state, *values))
+    return extreme_by(key, better)
+
+
+def extreme_by(key: Callable[[Any], Any], better: Callable[[Any, Any], bool]) -> AggregateImplementation:
+    """Build min or max of values that are compared by their keys."""
 
     def step(state: Any, value: Any) -> Any:
         candidate = key(value)

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import lru_cache, partial
+from itertools import groupby, islice
 
 from shardforge.errors import QueryError
 from shardforge.letters import lower
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.regex.engines import compiled, escaped
 from shardforge.sql.functions.registry import implements
@@ -141,6 +143,36 @@ def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
         return True
 
     return match
+
+
+def like_by_keys(text: str, pattern: str, key: Callable[[str], bytes]) -> bool:
+    """LIKE under a nondeterministic collation: what stands between two wildcards matches any text with its key."""
+    if len(pattern) - len(sliced.right_stripped(pattern, "\\")) & 1:
+        raise QueryError("LIKE pattern must not end with escape character", "22025")
+    size = len(text)
+    reached: Collection[int] = (0,)
+    for is_wild, group in groupby(_PARTS.finditer(pattern), lambda part: bool(part[1] or part[2])):
+        parts = frozen(group)
+        if not reached:
+            return False
+        if is_wild:
+            skipped = sum(bool(part[2]) for part in each(parts))
+            moved = key_set(at + skipped for at in each(reached) if at + skipped <= size)
+            reached = range(min(each(moved)), size + 1) if moved and skipped < len(parts) else moved
+            continue
+        wanted, is_last = key(sliced.grown(part[3] or part[4] for part in each(parts))), parts[-1].end() == len(pattern)
+        ends = _ends(text, reached, wanted, key, size if is_last else 0)
+        reached = key_set(islice(ends, 1) if pattern[parts[-1].end() :] == "%" else ends)
+    return size in reached
+
+
+def _ends(text: str, starts: Collection[int], wanted: bytes, key: Callable[[str], bytes], least: int) -> Iterator[int]:
+    """The ends of the parts of a text that have a key. They may have any length, as characters can be ignored."""
+    for start in starts:
+        for end in range(max(start, least), len(text) + 1) if start < len(text) else ():
+            yield_point()
+            if key(text[start:end]) == wanted:
+                yield end
 
 
 def _unfinished(pattern: str) -> Matcher:

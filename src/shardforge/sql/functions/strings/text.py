@@ -42,7 +42,7 @@ def check_length(length: int) -> None:
 
 
 implements("upper")(letters.upper)
-implements("lower")(letters.lower)
+implements("lower", "casefold")(letters.lower)
 
 
 @implements("initcap")

@@ -29,7 +29,7 @@ def advice_for(
     terms = [term for term in terms_of(places, conditions) if term.place in names]
     taken = [term for term in terms if term.strategy == EQUAL]
     columns = {term.place: "" for term in taken}
-    wanted = [(places.keyed(key.expression), key) for key in want.order] if want.few else []
+    wanted = [(places.ordered(key.expression)[0], key) for key in want.order] if want.few else []
     in_order = bool(wanted) and all(place is not None and place.number in names for place, _ in wanted)
     if in_order and not any(term.many for term in taken):
         for place, key in wanted:

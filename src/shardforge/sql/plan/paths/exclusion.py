@@ -11,10 +11,9 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
 
-from shardforge.keys import can_be_key, key_encoder
+from shardforge.keys import can_be_key
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.collations import locale_of
 from shardforge.sql.catalog.descriptors import Check, Column, Table
 from shardforge.sql.catalog.partitioning import (
     ABOVE_ALL,
@@ -26,10 +25,12 @@ from shardforge.sql.catalog.partitioning import (
     PartitionColumn,
     Partitioning,
     PartitionMap,
+    bound_encoder,
 )
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.paths.terms import column_terms
 from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.collation.orders import recorded
 from shardforge.sql.types.values import Array
 
 _BELOW_ALL: Final = b""
@@ -52,11 +53,13 @@ class _Same:
 def ranges_of(catalog: CatalogSnapshot, table: Table) -> tuple[tree.Within, ...]:
     """What of its columns a table can hold, by its CHECKs."""
     checks = tuple(check for check in table.checks if check.validated)
-    return _ranges(checks, table.columns, _Same(catalog, table)) if checks else ()
+    return _ranges(checks, table.columns, table.text_order, _Same(catalog, table)) if checks else ()
 
 
 @lru_cache(maxsize=1024)
-def _ranges(checks: tuple[Check, ...], columns: tuple[Column, ...], place: _Same) -> tuple[tree.Within, ...]:
+def _ranges(
+    checks: tuple[Check, ...], columns: tuple[Column, ...], order: str | None, place: _Same
+) -> tuple[tree.Within, ...]:
     environment = BindEnvironment(catalog=place.catalog, search_path=("public",), settings=STORED_TEXT)
     bound = [bind_table_expression(check.expression, place.table, environment) for check in checks]
     return tuple(_found(place.table, [part for condition in bound for part in walk.conjuncts(condition)]))
@@ -64,23 +67,24 @@ def _ranges(checks: tuple[Check, ...], columns: tuple[Column, ...], place: _Same
 
 def _found(table: Table, conditions: list[tree.Expression]) -> Iterator[tree.Within]:
     scan = tree.Scan(table, "", tuple((ColumnId(column.id), column.id) for column in table.columns))
-    limits: dict[int, tuple[bytes, bytes]] = {}
-    types = {c.id: c.type_oid for c in table.columns if can_be_key(c.type_oid) and locale_of(c.collation) is None}
+    limits: dict[PartitionColumn, tuple[bytes, bytes]] = {}
+    types = {c.id: c.type_oid for c in table.columns if can_be_key(c.type_oid)}
     for item in column_terms(scan, conditions):
         if item.place not in types or not isinstance(item.value, tree.Const) or item.value.value is None:
             continue
-        encode = key_encoder([(types[item.place], False, False)])
+        column = PartitionColumn(item.place, type_oid=types[item.place], order=recorded(item.order))
+        encode = bound_encoder([column])
         value: Any = item.value.value
         keys = sorted(encode([one]) for one in (value.elements if item.many else (value,)) if one is not None)
         if not keys or isinstance(value, Array) is not item.many:
             continue
-        lower, upper = limits.get(item.place, (_BELOW_ALL, ABOVE_ALL))
+        lower, upper = limits.get(column, (_BELOW_ALL, ABOVE_ALL))
         if item.strategy >= EQUAL:
             lower = max(lower, keys[0] + (ABOVE_ALL if item.strategy == GREATER else b""))
         if item.strategy <= EQUAL:
             upper = min(upper, keys[-1] + (b"" if item.strategy == LESS else ABOVE_ALL))
-        limits[item.place] = lower, upper
-    for attnum, (lower, upper) in limits.items():
-        partitioning = Partitioning(RANGE, (PartitionColumn(attnum, type_oid=types[attnum]),))
+        limits[column] = lower, upper
+    for column, (lower, upper) in limits.items():
+        partitioning = Partitioning(RANGE, (column,))
         bound = PartitionBound(table.id, "", lower=lower, upper=upper)
-        yield tree.Within(PartitionMap(partitioning, [(table.id, bound)]), table.id, (attnum,))
+        yield tree.Within(PartitionMap(partitioning, [(table.id, bound)]), table.id, (column.column_id,))

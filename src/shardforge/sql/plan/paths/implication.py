@@ -14,11 +14,20 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.functions.registry import implementation
-from shardforge.sql.plan.comparisons import EQUAL, arms_of, as_comparison, is_inequality, same_key, strategy_of
+from shardforge.sql.plan.comparisons import (
+    EQUAL,
+    arms_of,
+    as_comparison,
+    is_inequality,
+    same_key,
+    strategy_of,
+    without_key,
+)
 from shardforge.sql.plan.estimate import listed_values
 from shardforge.sql.plan.logical import rejects_null, substitute
 from shardforge.sql.plan.paths.terms import Places, terms_of
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.values import value_key
 
 TRUE: Final = tree.Const(True, oids.BOOL)
 FALSE: Final = tree.Const(False, oids.BOOL)
@@ -63,16 +72,18 @@ def _by_values(places: Places, predicate: Expression, conditions: Sequence[Expre
         values = listed_values(term.value) if term.many else (term.value,)
         if values is None or len(values) > _ARMS_MAX:
             continue
-        if term.strategy == EQUAL or _is_bound(predicate, lower=term.strategy > EQUAL):
+        if term.strategy == EQUAL or _is_bound(predicate, term.order, lower=term.strategy > EQUAL):
             yield joined("and", (decided(substitute(predicate, {column: value})) for value in values))
 
 
-def _is_bound(predicate: Expression, *, lower: bool) -> bool:
+def _is_bound(predicate: Expression, order: str, *, lower: bool) -> bool:
     """Whether all values above, or below, one that passes the predicate pass it too."""
     comparison = as_comparison(predicate)
     if comparison is not None and not walk.references(comparison.left):
         comparison = comparison.flipped()
     if comparison is None or comparison.strategy == EQUAL or walk.references(comparison.right):
+        return False
+    if without_key(comparison.left)[1] != order:
         return False
     return (comparison.strategy > EQUAL) is lower and not walk.has(comparison.left, tree.Call, tree.BoolOp)
 
@@ -85,7 +96,7 @@ def _only_compares(predicate: Expression) -> bool:
         elif isinstance(node, tree.Relabel):
             allowed = same_key(node.arg.type, node.type)
         else:
-            allowed = isinstance(node, _PLAIN)
+            allowed = isinstance(node, _PLAIN) or bool(without_key(node)[1])
         if not allowed:
             return False
     return True
@@ -118,6 +129,8 @@ def _value(expression: Expression) -> Any:
             return value
         case tree.Relabel(arg=arg):
             return _value(arg)
+        case tree.CollationKey(arg=arg, order=order, fields=fields) if (value := _value(arg)) is not _UNKNOWN:
+            return None if value is None else value_key(order, arg.type, fields)(value)
         case tree.NullTest(arg=arg, negated=negated, row=False) if (value := _value(arg)) is not _UNKNOWN:
             return (value is None) is not negated
         case tree.BooleanTest(arg=arg, test=test, negated=negated) if (value := _value(arg)) is not _UNKNOWN:

@@ -18,7 +18,7 @@ from shardforge.sql.plan.comparisons import EQUAL, strategy_of
 from shardforge.sql.plan.logical import substitute
 from shardforge.sql.types.base import STORED_TEXT
 
-_Shape = tuple[tuple[int, str, int, int], ...]
+_Shape = tuple[tuple[int, str, int, int, str], ...]
 _OF_ANOTHER_TABLE = -1_000_000
 """No column has this number. The id of another table's column could be taken for a number in this one."""
 
@@ -39,7 +39,7 @@ class _Table:
 
 
 @lru_cache(maxsize=1024)
-def _bound(text: str, shape: _Shape, known: _Table) -> Expression | None:
+def _bound(text: str, shape: _Shape, order: str | None, known: _Table) -> Expression | None:
     catalog: Any = None
     environment = BindEnvironment(catalog=catalog, search_path=(), settings=STORED_TEXT)
     try:
@@ -50,8 +50,8 @@ def _bound(text: str, shape: _Shape, known: _Table) -> Expression | None:
 
 def stored(table: Table, text: str) -> Expression | None:
     """Stored text over the table's columns, which are named by their numbers."""
-    shape = tuple((c.id, c.name, c.type_oid, c.typmod) for c in table.columns)
-    return _bound(text, shape, _Table(table))
+    shape = tuple((c.id, c.name, c.type_oid, c.typmod, c.collation) for c in table.columns)
+    return _bound(text, shape, table.text_order, _Table(table))
 
 
 def by_number(scan: tree.Scan, expression: Expression) -> Expression:

@@ -15,7 +15,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
-from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.descriptors import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.plan import costs
 from shardforge.sql.plan.accesses import Access, Bound, Match
@@ -27,6 +27,7 @@ from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.inverted import inverted_access
 from shardforge.sql.plan.paths.shapes import Edge
 from shardforge.sql.plan.paths.terms import Places, Term, terms_of
+from shardforge.sql.types.collation.orders import is_available, recorded
 
 _ROWS_MIN: Final = 200.0
 """Reading a whole table costs at least so many rows: it may have grown since it was sampled, and a serializable
@@ -138,6 +139,8 @@ def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expr
         yield_point()
         if index.state != "public" and not index.primary:
             continue
+        if not all(is_available(part.order) for part in index.columns if part.order):
+            continue
         predicate = TRUE if index.predicate is None else over_scan(scan, index.predicate)
         guard = TRUE if predicate is TRUE else FALSE if predicate is None else guard_for(places, predicate, conditions)
         if predicate is None or guard is FALSE:
@@ -190,7 +193,7 @@ class _IndexPaths:
         space = self._space
         shard = _shard_terms(space, terms)
         terms = [*(shard or ()), *terms]  # a key has one value of a column: any other term on it stays a condition
-        equal, low, high = _matched(self._numbers, own, terms)
+        equal, low, high = _matched(self._numbers, self._parts, own, terms)
         if (space.kind == "colocated" and shard is None) or (index.primary and not (equal or low or high or shard)):
             return
         if not (equal or low or high or shard or self._narrowing or self._implied):  # it can only give an order
@@ -242,22 +245,26 @@ class _IndexPaths:
         following = (
             () if space.kind == "colocated" else zip(term.more, numbers[at + 1 :], parts[at + 1 :], strict=False)
         )
-        for (place, value), number, part in following:
+        for (place, value, order), number, part in following:
             if place != number or part.descending != parts[at].descending or is_shape(part.type_oid):
+                break
+            if recorded(order) != part.order:
                 break
             more.append(value)
         of_right = isinstance(term.value, Edge) and term.value.of_right
         return Bound(term.value, term.strategy == inclusive or not term.exact, of_right, tuple(more))
 
 
-def _matched(numbers: Sequence[int], own: int, terms: Sequence[Term]) -> tuple[list[Term], Term | None, Term | None]:
+def _matched(
+    numbers: Sequence[int], parts: Sequence[IndexColumn], own: int, terms: Sequence[Term]
+) -> tuple[list[Term], Term | None, Term | None]:
     """The equalities of the first places, and the lower and upper bound of the next one.
 
     The places behind the index's `own` are the primary key's. They are taken only where single values lead to a bound.
     """
     equal: list[Term] = []
-    for number in numbers:
-        about = [term for term in terms if term.place == number]
+    for number, part in zip(numbers, parts, strict=True):
+        about = [term for term in terms if term.place == number and term.fits(part.order)]
         if not about:
             break
         match = next((term for term in about if term.strategy == EQUAL), None)

@@ -11,6 +11,7 @@ from shardforge.sql.catalog.descriptors import IndexColumn
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.comparisons import EQUAL
 from shardforge.sql.plan.paths.terms import Places, Term, keys_are_ordered
+from shardforge.sql.types.collation.orders import recorded
 
 
 def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequence[tree.SortKey]) -> tuple[Access, int]:
@@ -34,7 +35,7 @@ def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequenc
     never_null |= {term.place for term in terms if not term.null}
     left, backwards, given = list(parts.items()), None, 0
     for key in keys:
-        place = places.keyed(key.expression)
+        place, order = places.ordered(key.expression)
         is_settled = not left or places.is_known(key.expression) or (place is not None and place.number in fixed)
         if not is_settled:
             number, part = left.pop(0)
@@ -43,6 +44,8 @@ def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequenc
             if place is None or place.number != number or not nulls_fit or backwards not in (None, reverse):
                 break
             if not keys_are_ordered(place.type):
+                break
+            if recorded(order) != part.order:
                 break
             fixed.add(number)
             backwards = reverse

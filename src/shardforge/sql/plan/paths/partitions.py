@@ -15,6 +15,7 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.partitioning import PartitionMap, Test
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.comparisons import without_key
 from shardforge.sql.plan.logical import Relation, substitute
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.exclusion import ranges_of
@@ -49,7 +50,7 @@ def narrowed(scan: tree.Scan, conditions: list[Expression], catalog: CatalogSnap
     added: list[Any] = []
     for level in (scan.within or ranges_of(catalog, scan.table)) if known else ():
         places = {attnum: place for place, attnum in enumerate(level.attnums) if attnum}
-        about = [item for item in known if item.place in places]
+        about = [item for item in known if item.place in places and item.fits(level.map.orders[places[item.place]])]
         if not about:
             continue
         tests = tuple(Test(places[item.place], item.strategy, item.many) for item in about)
@@ -93,7 +94,7 @@ def first_of_each(sort: tree.Sort, top: tuple[Expression | None, Expression | No
         keys = tuple(replace(key, expression=substitute(key.expression, outputs)) for key in keys)
     if limit is None or not isinstance(source, tree.SetOperation) or not _are_partitions(source):
         return sort.input
-    if walk.is_volatile(top) or not all(isinstance(key.expression, tree.ColumnRef) for key in keys):
+    if walk.is_volatile(top) or not all(isinstance(without_key(key.expression)[0], tree.ColumnRef) for key in keys):
         return sort.input
     count = rows_needed(limit, offset)
     found = _first(source, keys, count)

@@ -1,4 +1,4 @@
-"""The range of texts that a pattern can match: those that begin as it does. Keys have texts in code point order."""
+"""The range of texts that a pattern can match: those that begin as it does."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from typing import Final, cast
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.keyspace import Beginning
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.weights import weights
 
 _PREFIX_MAX: Final = 256
 """The characters of a pattern that are looked at. More would hardly narrow the range."""
@@ -26,16 +28,21 @@ class PrefixBound:
     arg: Expression
     like: bool
     upper: bool
+    weighed: bool
+    """Whether keys have the order of the table of weights. Both ends are then the letters of the prefix."""
     type: int = oids.TEXT
     typmod: int = -1
 
-    def of(self, pattern: str) -> str | None:
+    def of(self, pattern: str) -> str | Beginning | None:
         """The bound for one pattern."""
         prefix = pattern[:_PREFIX_MAX]
         if self.like:
             literal = _LITERAL.match(prefix)
             assert literal is not None, "the empty text matches"
             prefix = _ESCAPE.sub(r"\1", literal[0])
+        if self.weighed:
+            letters = weights().beginning(prefix)
+            return Beginning(letters) if letters else None
         prefix = prefix.rstrip(chr(sys.maxunicode))  # nothing comes behind that character
         if not prefix or not self.upper:
             return prefix or None
@@ -43,16 +50,16 @@ class PrefixBound:
         return prefix[:-1] + chr(_SURROGATES.stop if following in _SURROGATES else following)
 
 
-def prefix_bounds(condition: tree.Call) -> tuple[Expression, Expression] | None:
-    """The bounds of the texts for which LIKE or starts_with can be true. Those of a constant pattern are constants."""
+def prefix_bounds(condition: tree.Call, *, weighed: bool) -> tuple[Expression, Expression] | None:
+    """The bounds of the texts for which LIKE or starts_with can be true. They are constants where they can be."""
     row, pattern = pgdata.proc_by_oid(condition.proc), condition.args[1]
     if (
         row is None or row.prosrc not in ("textlike", "text_starts_with") or pgdata.extension_of(row.oid)
     ):  # citext has its own
         return None
-    low, high = (PrefixBound(pattern, row.prosrc == "textlike", upper) for upper in (False, True))
-    if not isinstance(pattern, tree.Const):
-        return cast("Expression", low), cast("Expression", high)
-    if pattern.value is None or low.of(pattern.value) is None:
+    low, high = (PrefixBound(pattern, row.prosrc == "textlike", upper, weighed) for upper in (False, True))
+    if isinstance(pattern, tree.Const) and (pattern.value is None or low.of(pattern.value) is None):
         return None
+    if weighed or not isinstance(pattern, tree.Const):
+        return cast("Expression", low), cast("Expression", high)
     return tree.Const(low.of(pattern.value), oids.TEXT), tree.Const(high.of(pattern.value), oids.TEXT)

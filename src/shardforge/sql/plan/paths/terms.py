@@ -8,6 +8,8 @@ outer row. The value's type has the same keys as the place's.
     a < 1 OR (a = 2 AND b < 3)                                a <= GREATEST(1, 2), and the condition is checked again
     (a, b) < (1, 2)                                           a bound over two columns
     a LIKE 'abc%'                                             a >= 'abc' AND a < 'abd'
+
+A bound on texts holds in one order, and only keys in that order can answer it. An equality holds in all.
 """
 
 from __future__ import annotations
@@ -24,7 +26,6 @@ from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
-from shardforge.sql.functions.strings.collators import NONDETERMINISTIC, is_current
 from shardforge.sql.plan.comparisons import (
     EQUAL,
     GREATER,
@@ -36,14 +37,17 @@ from shardforge.sql.plan.comparisons import (
     as_comparison,
     same_key,
     strategy_of,
+    without_key,
     without_relabel,
 )
 from shardforge.sql.plan.counterpart import counterpart
 from shardforge.sql.plan.paths.indexed import over_scan
-from shardforge.sql.plan.paths.prefixes import prefix_bounds
+from shardforge.sql.plan.paths.prefixes import PrefixBound, prefix_bounds
 from shardforge.sql.plan.paths.shapes import Edge, edge_limits
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.orders import NONDETERMINISTIC, recorded
+from shardforge.sql.types.collation.weights import WEIGHTS
 from shardforge.sql.types.registry import is_array, type_by_oid
 from shardforge.storedtypes import element_of, kind_of
 
@@ -65,10 +69,16 @@ class Term:
     exact: bool = True
     null: bool = False
     """Whether it says IS NULL."""
-    more: tuple[tuple[int, Expression], ...] = ()
-    """The further places and values of a row comparison."""
+    more: tuple[tuple[int, Expression, str], ...] = ()
+    """The further places, values and orders of a row comparison."""
     guard: Expression | None = None
     """The term holds only in executions in which this is true."""
+    order: str = ""
+    """The order of texts in which a bound holds."""
+
+    def fits(self, order: str) -> bool:
+        """Whether keys in a recorded order can answer it."""
+        return self.strategy == EQUAL or recorded(self.order) == order
 
 
 class Place(NamedTuple):
@@ -109,7 +119,7 @@ class Places:
         if part.sort_keys:
             column = next((column for column, attnum in self.scan.columns if attnum == part.column_id), None)
             locale = part.sort_keys[part.sort_keys.index(NONDETERMINISTIC) :]
-            usable = column is not None and is_current(part.sort_keys)
+            usable = column is not None and recorded(locale) == part.sort_keys
             expression = tree.CollationKey(tree.ColumnRef(column, 0), locale) if column and usable else None
         new = Place(-1 - len(self._computed), oids.BYTEA if part.sort_keys else part.type_oid)
         place = self._computed.setdefault(part, next((p for e, p in self._expressions if e == expression), new))
@@ -146,13 +156,18 @@ class Places:
         if isinstance(plain, tree.ColumnRef) and plain.column in self._columns:
             return self._columns[plain.column]
         if isinstance(plain, tree.CollationKey) and isinstance(column := without_relabel(plain.arg), tree.ColumnRef):
-            plain = tree.CollationKey(tree.ColumnRef(column.column, 0), plain.locale)
+            plain = tree.CollationKey(tree.ColumnRef(column.column, 0), plain.order)
         return next((place for indexed, place in self._expressions if indexed in (expression, plain)), None)
 
     def keyed(self, expression: Expression) -> Place | None:
         """The same, where the expression's type orders and compares as the place's keys do."""
         place = self.of(expression)
         return place if place is not None and same_key(place.type, expression.type) else None
+
+    def ordered(self, expression: Expression) -> tuple[Place | None, str]:
+        """The same for what may be a sort key, with the order in which it compares the place."""
+        value, order = without_key(expression)
+        return self.keyed(value), order
 
     def is_known(self, value: Expression) -> bool:
         """Whether a value is known before a row is read."""
@@ -168,7 +183,12 @@ def terms_of(places: Places, conditions: Sequence[Expression]) -> list[Term]:
 def column_terms(scan: tree.Scan, conditions: Sequence[Expression]) -> list[Term]:
     """The terms that compare a column with a value in every execution."""
     terms = terms_of(Places(scan), conditions)
-    return [term for term in terms if term.place > 0 and not term.null and term.guard is None]
+    return [term for term in terms if term.place > 0 and not term.null and term.guard is None and _has_value(term)]
+
+
+def _has_value(term: Term) -> bool:
+    """Whether a term's value is one of its place's type, and no part of a key."""
+    return not isinstance(term.value, Edge | PrefixBound)
 
 
 def keys_are_ordered(type_oid: int) -> bool:
@@ -179,7 +199,7 @@ def keys_are_ordered(type_oid: int) -> bool:
 def _bounds(term: Term) -> bool:
     if term.strategy == EQUAL:
         return True
-    return keys_are_ordered(term.value.type) and all(keys_are_ordered(value.type) for _, value in term.more)
+    return keys_are_ordered(term.value.type) and all(keys_are_ordered(value.type) for _, value, _ in term.more)
 
 
 def _terms(places: Places, condition: Expression) -> Iterator[Term]:
@@ -211,14 +231,14 @@ def _from_flag(places: Places, flag: Expression, condition: Expression, *, value
 
 
 def _from_comparison(places: Places, comparison: Comparison, condition: Expression) -> Iterator[Term]:
-    strategy, left, value = comparison
-    place = places.keyed(left)
+    strategy, left, right = comparison
+    (place, order), (value, _) = places.ordered(left), without_key(right)
     if place is None or not places.is_known(value):
         return
     if is_shape(place.type) and strategy != EQUAL:  # the index has another order
         return
     if same_key(place.type, value.type):
-        yield Term(place.number, strategy, value, condition)
+        yield Term(place.number, strategy, value, condition, order=order)
     elif place.type == left.type and are_mixed(place.type, value.type):  # date, timestamp and timestamptz
         if is_later(place.type, value.type):
             yield Term(place.number, strategy, counterpart(value, place.type, "same"), condition)
@@ -247,7 +267,7 @@ def _from_arms(places: Places, condition: Expression) -> Iterator[Term]:
     arms, found = arms_of(condition), []
     for arm in arms:
         terms = terms_of(places, walk.conjuncts(arm))
-        found.append([t for t in terms if not (t.many or t.null or t.guard or isinstance(t.value, Edge))])
+        found.append([t for t in terms if not (t.many or t.null or t.guard) and _has_value(t)])
         if not found[-1]:
             return
     for place in dict.fromkeys(term.place for term in found[0]):
@@ -259,10 +279,11 @@ def _from_arms(places: Places, condition: Expression) -> Iterator[Term]:
             continue
         for strategy, strict in ((LESS_EQUAL, LESS), (GREATER_EQUAL, GREATER)):
             bounds = _of_each(found, place, (strict, strategy, EQUAL))
-            if bounds and not is_shape(oid := bounds[0].value.type):
+            order, *others = {term.order for term in bounds if term.strategy != EQUAL} or {""}
+            if bounds and not others and not is_shape(oid := bounds[0].value.type):
                 # GREATEST leaves out NULL, and an arm that compares with NULL has no rows.
-                widest = tree.MinMax(strategy == LESS_EQUAL, tuple(term.value for term in bounds), oid)
-                yield Term(place, strategy, widest, condition, exact=False)
+                widest = tree.MinMax(strategy == LESS_EQUAL, tuple(term.value for term in bounds), oid, order=order)
+                yield Term(place, strategy, widest, condition, exact=False, order=order)
 
 
 def _of_each(arms: Sequence[Sequence[Term]], place: int, strategies: tuple[int, ...]) -> list[Term]:
@@ -275,28 +296,30 @@ def _from_rows(places: Places, condition: tree.RowCompare) -> Iterator[Term]:
     strategy = _ROW_STRATEGIES[condition.op]
     flipped = LESS_EQUAL + GREATER_EQUAL - strategy
     for ours, theirs, way in ((condition.left, condition.right, strategy), (condition.right, condition.left, flipped)):
-        pairs: list[tuple[int, Expression]] = []
-        for side, value, (less, _) in zip(ours, theirs, condition.procs, strict=True):
-            place = places.keyed(side)
+        pairs: list[tuple[int, Expression, str]] = []
+        for side, other, (less, _) in zip(ours, theirs, condition.procs, strict=True):
+            (place, order), (value, _) = places.ordered(side), without_key(other)
             if place is None or is_shape(place.type) or strategy_of(less) != LESS:
                 break
             if not same_key(place.type, value.type) or not places.is_known(value):
                 break
-            pairs.append((place.number, value))
+            pairs.append((place.number, value, order))
         if pairs:
-            yield Term(pairs[0][0], way, pairs[0][1], condition, exact=False, more=tuple(pairs[1:]))
+            yield Term(pairs[0][0], way, pairs[0][1], condition, exact=False, more=tuple(pairs[1:]), order=pairs[0][2])
 
 
 def _from_pattern(places: Places, condition: tree.Call) -> Iterator[Term]:
     place = places.keyed(condition.args[0]) if len(condition.args) == 2 else None
     if place is None or kind_of(place.type) != "text" or not places.is_known(condition.args[1]):
         return
-    bounds = prefix_bounds(condition)
-    if bounds is not None:
-        low, high = bounds
-        guard = None if isinstance(high, tree.Const) else tree.NullTest(high, negated=True)
-        term = Term(place.number, GREATER_EQUAL, low, condition, exact=False, guard=guard)
-        yield from (term, replace(term, strategy=LESS_EQUAL, value=high))
+    has_weights = any(part.order == WEIGHTS for index in places.scan.table.indexes for part in index.columns)
+    for order in ("", WEIGHTS) if has_weights else ("",):
+        bounds = prefix_bounds(condition, weighed=bool(order))
+        if bounds is not None:
+            low, high = bounds
+            guard = None if isinstance(condition.args[1], tree.Const) else tree.NullTest(high, negated=True)
+            term = Term(place.number, GREATER_EQUAL, low, condition, exact=False, guard=guard, order=order)
+            yield from (term, replace(term, strategy=LESS_EQUAL, value=high))
 
 
 def _from_shapes(places: Places, condition: Expression) -> Iterator[Term]:

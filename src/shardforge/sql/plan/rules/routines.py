@@ -76,6 +76,8 @@ class _Below:
         args = tuple(self.moved(arg, wanted) for arg in call.args)
 
         def key(value: Expression) -> Expression:
+            if isinstance(value, tree.CollationKey):
+                return replace(value, arg=key(value.arg))
             return args[call.args.index(value)] if value in call.args else self.moved(value, wanted)
 
         order_by = tuple(replace(one, expression=key(one.expression)) for one in call.order_by)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from msgspec.structs import replace
+
 from shardforge.errors import unsupported
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -67,11 +69,12 @@ class SentTable:
         self._full = table.replica_identity == "f"
         layout = {ColumnId(column.id): places[column.name] for column in shown.columns if column.name in places}
         self._filters: dict[str, list[Callable[[Row, Any], Any]]] = {}
+        as_in_queries = replace(shown, text_order=catalog.database.text_order)
         for action in self.actions:
             texts = [one.listed and one.listed.condition for one in by if action in one.publication.actions]
             if all(texts):
                 self._filters[action] = [
-                    compile_expression(bind_to_evaluate(shown, text), layout) for text in texts if text
+                    compile_expression(bind_to_evaluate(as_in_queries, text), layout) for text in texts if text
                 ]
         described = tuple(
             pgoutput.Attribute(one.name, key, one.domain or one.type_oid, -1 if one.domain else one.typmod)

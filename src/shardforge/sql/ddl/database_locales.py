@@ -1,0 +1,74 @@
+"""The locale of a new database: its template's, but for what the options of CREATE DATABASE say.
+
+Source: PostgreSQL 18, src/backend/commands/dbcommands.c (createdb).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.collations import PROVIDERS, builtin_locale, libc_order
+from shardforge.sql.catalog.descriptors import Database
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.types.collation.orders import FOR_LIBC, version_of
+
+OPTIONS: Final = frozenset(
+    {"locale", "lc_collate", "lc_ctype", "locale_provider", "icu_locale", "builtin_locale", "icu_rules"}
+)
+_SPELLINGS: Final = {"c": "C", "posix": "POSIX", "c.utf-8": "C.UTF-8", "c.utf8": "C.UTF-8"}
+
+
+def with_locale(ddl: Ddl, database: Database, template: Database, given: Mapping[str, str]) -> Database:
+    """The new database with its locale. Raises: 42809, 42P17, 22023, 0A000."""
+    if "icu_rules" in given:
+        raise unsupported("ICU_RULES")
+    provider = PROVIDERS.get(given["locale_provider"].lower()) if "locale_provider" in given else template.provider
+    if provider is None:
+        raise QueryError(f"unrecognized locale provider: {given['locale_provider']}", "42P17")
+    collate, ctype = _of_libc(given, "lc_collate", template.collate), _of_libc(given, "lc_ctype", template.ctype)
+    locale = _of_provider(given, provider, template)
+    order = {"c": libc_order(collate) or "", "i": locale or "und", "b": ""}[provider]
+    if provider == "i":
+        version_of(order)
+    elif order.startswith(FOR_LIBC):
+        ddl.notice(f"locale \"{collate}\" has ICU's order here, which may differ from the C library's")
+    # PostgreSQL insists on template0. But template1 seldom has the locale here that a script expects of it.
+    if order != template.text_order and any(ddl.store.current(template.name).tables()):
+        raise QueryError(
+            f"new collation ({locale or collate}) is incompatible with the collation of the template database"
+            f" ({template.locale or template.collate})",
+            "22023",
+            hint="Use the same collation as in the template database, or use template0 as template.",
+        )
+    if not order and not ddl.records_orders:  # older nodes know byte order by one name
+        collate = "C"
+    return replace(database, collate=collate, ctype=ctype, provider=provider, locale=locale, text_order=order)
+
+
+def _of_libc(given: Mapping[str, str], option: str, inherited: str) -> str:
+    name = given.get(option, given.get("locale")) or inherited
+    name = _SPELLINGS.get(name.lower(), name)
+    if libc_order(name) is None:
+        hint = "Locales have names such as en_US.UTF-8. If the name is specific to ICU, use ICU_LOCALE."
+        raise QueryError(f'invalid locale name: "{name}"', "42809", hint=hint)
+    return name
+
+
+def _of_provider(given: Mapping[str, str], provider: str, template: Database) -> str:
+    """The locale of ICU or of the builtin provider."""
+    for name in ("icu", "builtin"):
+        if f"{name}_locale" in given and provider != PROVIDERS[name]:
+            raise QueryError(f"{name.upper()}_LOCALE cannot be specified unless locale provider is {name}", "42P17")
+    if provider == "c":
+        return ""
+    option = "icu_locale" if provider == "i" else "builtin_locale"
+    locale = given.get(option, given.get("locale", template.locale if template.provider == provider else None))
+    if locale is None:
+        raise QueryError(f"LOCALE or {option.upper()} must be specified", "22023")
+    if provider == "b":
+        return builtin_locale(locale)
+    return locale if option in given else locale.partition(".")[0].replace("_", "-")

@@ -1,0 +1,57 @@
+"""The order of texts that a table records for its keys and for its stored expressions."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.stored.definitions import collation_below
+from shardforge.sql.types.collation.orders import recorded
+
+
+def order_of_part(ddl: Ddl, table: Table, part: IndexColumn) -> str:
+    """The deterministic order that a column of an index or a partition key asks for."""
+    if part.operator_class.endswith("_pattern_ops"):
+        return ""
+    return column_order(part.collation or collation_below(table, part), part.type_oid, ddl.catalog.database.text_order)
+
+
+def with_order(ddl: Ddl, table: Table, part: IndexColumn, method: str = "btree") -> IndexColumn:
+    """A column of an index, with the keys that new entries have."""
+    collation = part.collation or collation_below(table, part)
+    is_loose = method in ("btree", "hash") and part.expression is None and is_nondeterministic(collation)
+    order = order_of_part(ddl, table, part) if method in ("btree", "brin") and ddl.records_orders else ""
+    return replace(part, sort_keys=recorded(order_of(collation)) if is_loose else "", order=recorded(order))
+
+
+def renewed(ddl: Ddl, table: Table, index: Index) -> tuple[IndexColumn, ...]:
+    """The columns of an index that is written anew."""
+    return tuple(with_order(ddl, table, part, index.method) for part in index.columns) if index.name else index.columns
+
+
+def with_text_order(ddl: Ddl, before: Table, after: Table) -> Table:
+    """A table after a new definition. It gets a `text_order` when that first matters, unless it did before."""
+    if after.text_order is None and ddl.records_orders and _matters(ddl, after) and not _matters(ddl, before):
+        return replace(after, text_order="")
+    return after
+
+
+def _matters(ddl: Ddl, table: Table) -> bool:
+    """Whether a stored expression would mean something else with a `text_order`."""
+    parts = [part for index in table.indexes for part in index.columns]
+    texts = [
+        *(column.generated for column in table.columns if not column.dropped),
+        *(check.expression for check in table.checks),
+        *(index.predicate for index in table.indexes),
+        *(part.expression for part in parts),
+        *(part.expression for part in (table.partitioning.columns if table.partitioning else ())),
+    ]
+    has_collation, other = any(column.collation for column in table.columns), replace(table, text_order="")
+    return any(
+        expressions.bind(ddl, table, text) != expressions.bind(ddl, other, text)
+        for text in texts
+        if text and (has_collation or " COLLATE " in text)
+    )
