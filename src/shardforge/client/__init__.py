@@ -79,12 +79,13 @@ class Client:
 
     def __init__(self, target: Target) -> None:
         credentials = target.credentials
-        self._channel = (
-            grpc.insecure_channel(target.grpc_target, calls.OPTIONS)
+        self._channels = [
+            grpc.insecure_channel(address, options)
             if credentials is None
-            else grpc.secure_channel(target.grpc_target, credentials, calls.OPTIONS)
-        )
-        self._stub = pb_grpc.DatabaseServiceStub(self._channel)
+            else grpc.secure_channel(address, credentials, options)
+            for address, options in target.routes
+        ]
+        self._stubs = [pb_grpc.DatabaseServiceStub(channel) for channel in self._channels]
         self._target = target
 
     def execute(
@@ -181,15 +182,21 @@ class Client:
             return thread.submit(asyncio.run, run()).result()
 
     def _call(self, method: str, request: object, timeout: float | None) -> Any:
-        try:
-            return getattr(self._stub, method)(request, timeout=timeout, metadata=self._target.metadata)
-        except grpc.RpcError as error:
-            failure = calls.failure_of(error)
-        raise failure  # outside, as gRPC's error would keep the connection alive
+        failures = []
+        for stub in self._stubs:
+            try:
+                return getattr(stub, method)(request, timeout=timeout, metadata=self._target.metadata)
+            except grpc.RpcError as error:
+                failures.append(calls.failure_of(error))
+                if not calls.is_unreachable(error):
+                    break
+            self._stubs = [*(other for other in self._stubs if other is not stub), stub]
+        raise failures[-1]  # outside, as gRPC's error would keep the connection alive
 
     def close(self) -> None:
         """End the connection."""
-        self._channel.close()
+        for channel in self._channels:
+            channel.close()
 
     def __enter__(self) -> Self:
         return self
@@ -205,12 +212,13 @@ class AsyncClient:
 
     def __init__(self, target: Target) -> None:
         credentials = target.credentials
-        self._channel = (
-            grpc.aio.insecure_channel(target.grpc_target, calls.OPTIONS)
+        self._channels = [
+            grpc.aio.insecure_channel(address, options)
             if credentials is None
-            else grpc.aio.secure_channel(target.grpc_target, credentials, calls.OPTIONS)
-        )
-        self._stub = pb_grpc.DatabaseServiceStub(self._channel)
+            else grpc.aio.secure_channel(address, credentials, options)
+            for address, options in target.routes
+        ]
+        self._stubs = [pb_grpc.DatabaseServiceStub(channel) for channel in self._channels]
         self._target = target
 
     async def execute(
@@ -294,15 +302,21 @@ class AsyncClient:
 
     async def call(self, method: str, request: object, timeout: float | None) -> Any:
         """Make a call of the API, as proto/database.proto has it, and return its answer. Raises DatabaseError."""
-        try:
-            return await getattr(self._stub, method)(request, timeout=timeout, metadata=self._target.metadata)
-        except grpc.RpcError as error:
-            failure = calls.failure_of(error)
-        raise failure  # outside, as gRPC's error would keep the connection alive
+        failures = []
+        for stub in self._stubs:
+            try:
+                return await getattr(stub, method)(request, timeout=timeout, metadata=self._target.metadata)
+            except grpc.RpcError as error:
+                failures.append(calls.failure_of(error))
+                if not calls.is_unreachable(error):
+                    break
+            self._stubs = [*(other for other in self._stubs if other is not stub), stub]
+        raise failures[-1]  # outside, as gRPC's error would keep the connection alive
 
     async def close(self) -> None:
         """End the connection."""
-        await self._channel.close()
+        for channel in self._channels:
+            await channel.close()
 
     async def __aenter__(self) -> AsyncClient:
         return self

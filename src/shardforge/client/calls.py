@@ -33,6 +33,8 @@ OPTIONS: Sequence[tuple[str, Any]] = (
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
 )
+_CONNECT_TIMEOUT = "grpc.min_reconnect_backoff_ms", 2000
+"""After so long, a silent machine is passed over for the next one."""
 _ISOLATION = {
     None: pb.ISOLATION_LEVEL_UNSPECIFIED,
     "read committed": pb.ISOLATION_LEVEL_READ_COMMITTED,
@@ -99,6 +101,13 @@ class Target:
         except ValueError:
             raise NetworkError(f'"{self.address}" are not several addresses like 10.0.0.1:5432', "08001") from None
         return f"ipv{version}:{self.address.replace(' ', '')}"
+
+    @property
+    def routes(self) -> list[tuple[str, Sequence[tuple[str, Any]]]]:
+        """The address and the options of each channel. A channel expects one name in all certificates."""
+        if self.tls is False or "," not in self.address:
+            return [(self.grpc_target, OPTIONS)]
+        return [(one.strip(), (*OPTIONS, _CONNECT_TIMEOUT)) for one in self.address.split(",")]
 
     @property
     def credentials(self) -> grpc.ChannelCredentials | None:
@@ -188,7 +197,7 @@ def failure_of(error: grpc.RpcError) -> DatabaseError:
             ours = error_of(value)
             if ours is not None:
                 return ours
-    if code is grpc.StatusCode.UNAVAILABLE and _never_sent(details):
+    if is_unreachable(error):
         return NetworkError(f"could not connect: {details}", "08001", hint="Check the address, and that the node runs.")
     if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
         return NetworkError(
@@ -201,6 +210,11 @@ def failure_of(error: grpc.RpcError) -> DatabaseError:
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED:
         return QueryError(details, "54000")
     return NetworkError(f"{code.name}: {details}", "08P01")
+
+
+def is_unreachable(error: grpc.RpcError) -> bool:
+    """Whether a call has not left this machine, so that another node may get it."""
+    return error.code() is grpc.StatusCode.UNAVAILABLE and _never_sent(error.details() or "")
 
 
 def _never_sent(details: str) -> bool:
