@@ -18,7 +18,8 @@ from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication import pgoutput
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.subscriptions.source import Source, local_table
+from shardforge.sql.session.subscriptions.moves import tables_without_deletes
+from shardforge.sql.session.subscriptions.source import Name, Source, local_table
 from shardforge.sql.session.subscriptions.targets import Target, truncate
 
 GATHERED_CHANGES: Final = 5000
@@ -62,6 +63,7 @@ class Applier:
         self._stored = positions.Applied()
         self._relations: dict[int, pgoutput.Relation] = {}
         self._targets: dict[int, Target] = {}
+        self._without_deletes: set[Name] = set()
         self._catalog = session.catalog
         self._inside = False
         """Whether a transaction of the source has begun and not ended."""
@@ -76,6 +78,7 @@ class Applier:
         self._stored = await self._lock_position()  # a commit of the last worker may still be under way
         await session.commit(midway=True)
         self._state.applied = self._state.received = self._stored.position
+        self._without_deletes = await tables_without_deletes(self._source, self._subscription)
         await self._source.start(self._stored.position)
         while True:
             due = bool(self._opened_ns) and not self._inside
@@ -171,7 +174,8 @@ class Applier:
             table = local_table(self._session.catalog, relation.schema, relation.name)
             if not self._is_news(table):  # the table need not have the columns of before its copy
                 return None
-            target = self._targets[oid] = Target(self._session, relation, table)
+            skips = (relation.schema, relation.name) in self._without_deletes
+            target = self._targets[oid] = Target(self._session, relation, table, skips_conflicts=skips)
         return target
 
     def _is_news(self, table: Table) -> bool:

@@ -10,6 +10,7 @@ from shardforge.ports import Upstream
 from shardforge.shard.calls import NOTHING
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
+from shardforge.sql.catalog.replication.connections import UNHINDERED
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.replication.positions import Receiving
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -19,12 +20,9 @@ from shardforge.sql.session.replication.pgoutput import lsn_of, lsn_text
 
 _SETTINGS: Final = (
     "SET datestyle = ISO; SET intervalstyle = postgres; SET extra_float_digits = 3; SET bytea_output = hex;"
-    " SET search_path = ''; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0;"
-    " SET row_security = off;"
-    " SELECT set_config('transaction_timeout', '0', false) WHERE current_setting('transaction_timeout', true) <> '0'"
+    " SET search_path = ''"
 )
-"""Values are written so that they mean the same here, and a policy cannot silently hide rows from the copy."""
-_WITH_IDLE_TIMEOUT: Final = 140000
+"""Values are written so that they mean the same here."""
 _WITH_FILTERS: Final = 150000
 _WITH_GENERATED: Final = 180000
 _DEFINITIONS: Final = """
@@ -91,7 +89,7 @@ class Source:
         assert instance.upstreams is not None, "a node that writes has them"
         upstream = await instance.upstreams.connect(subscription.connection, subscription.name)
         try:
-            await upstream.rows(_SETTINGS + "; SET idle_session_timeout = 0" * (upstream.version >= _WITH_IDLE_TIMEOUT))
+            await upstream.rows(f"{_SETTINGS}; {UNHINDERED}")
         except BaseException:
             upstream.close()
             raise

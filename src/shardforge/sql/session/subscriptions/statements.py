@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from shardforge.errors import NetworkError, QueryError, TransactionError, unsupported
 from shardforge.sql.catalog.replication import positions
 from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.catalog.replication.moves import MOVE, comparison_slot
 from shardforge.sql.catalog.replication.slots import check_name
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.ddl.context import Ddl, Node
@@ -182,7 +183,7 @@ def _changed_publications(found: Subscription, kind: str, names: tuple[str, ...]
 
 
 async def _refreshed(session: SessionState, found: Subscription, options: Options) -> Subscription:
-    if not found.enabled:
+    if not found.enabled and found.name != MOVE:  # a move takes out the table whose conflict has disabled it
         raise QueryError("ALTER SUBSCRIPTION ... REFRESH is not allowed for disabled subscriptions", "55000")
     _alone(session, "ALTER SUBSCRIPTION ... REFRESH")
     with closing(await Source.connect(session.instance, found)) as source:
@@ -217,6 +218,8 @@ async def drop(session: SessionState, node: Node, prepared: Prepared, params: Se
                 await ddl.put(replace(found, enabled=False, version=found.version + 1))
                 await session.runner.commit()
                 ddl = await _begun(session, prepared)
+            if found.name == MOVE:
+                await source.drop_slot(comparison_slot(found.slot))
             done = "dropped" if await source.drop_slot(found.slot) else "found no"
             ddl.notice(f'{done} replication slot "{found.slot}" on publisher')
     await ddl.remove(await altered_object(ddl, [found.name], Subscription))

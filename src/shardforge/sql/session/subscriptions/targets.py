@@ -11,19 +11,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.partitions import with_partitions
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
-from shardforge.sql.catalog.replication.publishing import identity_index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.replication.pgoutput import DELETE, INSERT, UNCHANGED, Relation, RowChange, Values
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.subscriptions.lookups import Lookup, key_places, lookups
 from shardforge.sql.session.subscriptions.source import check_columns
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types.values import Array
@@ -38,17 +38,25 @@ STATEMENTS_MAX: Final = 64
 """Each combination of unchanged large values has its own UPDATE."""
 
 
+class _Search(NamedTuple):
+    """How a statement finds one row: these columns or expressions have the key, and the conditions hold."""
+
+    columns: list[Column]
+    key: list[Any]
+    conditions: list[str]
+
+
 class Target:
     """A local table, as long as its definition and the source's stay the same."""
 
-    def __init__(self, session: Session, relation: Relation, table: Table) -> None:
-        """Raises: 55000 if the table lacks columns."""
+    def __init__(self, session: Session, relation: Relation, table: Table, *, skips_conflicts: bool) -> None:
+        """`skips_conflicts`: a new row whose key is taken is left out. Raises: 55000 if the table lacks columns."""
         catalog, names = session.catalog, [column.name for column in relation.columns]
         check_columns(catalog, table, names)
         self.relation, self.table = relation, table
         self.name = ("ONLY " if table.partitioning is None else "") + quote_qualified(relation.schema, relation.name)
         self._parts = list(with_partitions(catalog, table))
-        self.fires = any(t.enabled in "RA" for one in self._parts for t in one.triggers)
+        self.fires = any(t.enabled in "RA" and t.row for one in self._parts for t in one.triggers)
         """Whether triggers look at the changes, and so must see them in their order."""
         self.missed = 0
         """How many rows were to be updated or deleted, and were not there."""
@@ -65,10 +73,13 @@ class Target:
         """Whether the source names a row by all its values."""
         sent = [own[name].id for name in names]
         if self._whole:  # any key of ours finds the row, and does so quickly
-            self._keys = _places_in(sent, identity_index(table) or table.indexes[0])
-        loose = (_places_in(sent, index) for index in table.indexes if index.deferrable and index.admits_once)
-        self._narrowing = next(filter(None, loose), [])
-        """The columns of a deferrable key, for a table that has no other."""
+            self._keys = key_places(table, sent)
+        self._lookups = lookups(reader, table, sent) if self._whole and not self._keys else []
+        self._types: dict[str, str] = {}
+        for text, type_oid, _ in (term for lookup in self._lookups for term in lookup.terms):
+            self._types[text], self._equals[text] = reader.type_name(type_oid), _equality(reader, type_oid)
+        may_conflict = any(one.is_primary_key if one.primary else one.unique or one.exclusion for one in table.indexes)
+        self._on_conflict = " ON CONFLICT DO NOTHING" * (skips_conflicts and may_conflict and not self._deferrable)
         self._prepared: dict[str, Prepared] = {}
         self._deletes: dict[Key, None] = {}
         self._updates: dict[Key, Values] = {}
@@ -140,16 +151,12 @@ class Target:
         if kind == INSERT:
             await self._insert([new or []])
             return
-        if self._keys:
-            columns, key = self._columns_at(self._keys), self._key(old or new or [])
-        else:
-            columns, key = await self._place_of(old)
-        if not key:
+        if (found := await self._search(old, new)) is None:
             self.missed += 1
         elif kind == DELETE or new is None:
-            await self._delete(columns, [key])
+            await self._delete(found.columns, [tuple(found.key)], found.conditions)
         elif places := [place for place in self._written if new[place] is not UNCHANGED]:
-            await self._update(columns, places, [(*key, *[new[place] for place in places])])
+            await self._update(found.columns, places, [(*found.key, *[new[at] for at in places])], found.conditions)
 
     # ---- statements ------------------------------------------------------------------------------
 
@@ -157,16 +164,47 @@ class Target:
         return [self._columns[place] for place in places]
 
     def _same(self, casts: Sequence[tuple[str, str]]) -> list[str]:
-        return [f"t.{name} {self._equals.get(name, '=')} {cast}" for name, cast in casts]
+        return [f"{name} {self._equals.get(name, '=')} {cast}" for name, cast in casts]
 
-    async def _place_of(self, old: Values | None) -> tuple[list[Column], Key]:
-        """Columns that single out one of the rows with these values, and its key in them; empty if there is none."""
+    async def _search(self, old: Values | None, new: Values | None) -> _Search | None:
+        """Single out the row of a change; None if it is not there."""
+        if self._keys:
+            return _Search(self._columns_at(self._keys), list(self._key(old or new or [])), [])
         if old is None:
             raise QueryError(f'publisher did not send the replica identity of table "{self.relation.name}"', "55000")
-        indexed = [place for place in self._narrowing if old[place] is not None]
-        columns, key = self._columns_at(indexed), [old[place] for place in indexed]
+        found = await self._place_of(old, self._lookups)
+        plain = [lookup for lookup in self._lookups if not lookup.is_computed]
+        # A column's own collation may give an expression another value than the sent text does.
+        return await self._place_of(old, plain) if found is None and plain != self._lookups else found
+
+    async def _narrowed(self, old: Values, indexes: Sequence[Lookup]) -> _Search:
+        """What some indexes know of a row. The planner chooses among them."""
+        values: dict[str, Any] = {}
+        conditions = []
+        for lookup in indexes:
+            if (terms := await self._terms(old, lookup)) is not None:
+                values.update(zip([term.text for term in lookup.terms], terms, strict=True))
+                conditions += [lookup.predicate] if lookup.predicate else []
+                if lookup.is_unique and None not in terms:
+                    break
+        conditions += [f"{text} IS NULL" for text, value in values.items() if value is None]
+        given = [text for text, value in values.items() if value is not None]
+        return _Search([(text, self._types[text]) for text in given], [values[text] for text in given], conditions)
+
+    async def _terms(self, old: Values, lookup: Lookup) -> Sequence[Any] | None:
+        """The texts of a row's terms; None if the index lacks the row."""
+        if not lookup.is_computed:
+            return [old[term.place] for term in lookup.terms if term.place is not None]
+        row = ", ".join(f"{cast} AS {name}" for name, cast in _casts(self._columns))
+        terms = ", ".join(f"{term.text}::text" for term in lookup.terms)
+        text = f"SELECT {terms} FROM (SELECT {row} FROM {_arrays(len(old))}) t WHERE {lookup.predicate or 'true'}"
+        rows, _ = await self._run(text, [old])
+        return rows[0] if rows else None
+
+    async def _place_of(self, old: Values, indexes: Sequence[Lookup]) -> _Search | None:
+        columns, key, conditions = await self._narrowed(old, indexes)
         casts = _casts([*columns, *self._columns_at(self._written)])
-        same = self._same(casts[: len(key)])
+        same = self._same(casts[: len(key)]) + conditions
         # Texts are compared, as some types have no equality.
         same += [f"t.{name}::text IS NOT DISTINCT FROM {cast}::text" for name, cast in casts[len(key) :]]
         text = (
@@ -174,17 +212,19 @@ class Target:
             f" WHERE {' AND '.join(same) or 'true'} LIMIT 1"
         )
         rows, _ = await self._run(text, [[*key, *[old[place] for place in self._written]]])
-        return [*columns, *_PLACE], (*key, *rows[0]) if rows else ()
+        return _Search([*columns, *_PLACE], [*key, *rows[0]], conditions) if rows else None
 
-    async def _delete(self, by: Sequence[Column], keys: list[Key]) -> None:
-        same = " AND ".join(self._same(_casts(by)))
+    async def _delete(self, by: Sequence[Column], keys: list[Key], conditions: Sequence[str] = ()) -> None:
+        same = " AND ".join([*self._same(_casts(by)), *conditions])
         _, count = await self._run(f"DELETE FROM {self.name} t USING {_arrays(len(by))} WHERE {same}", keys)
         self.missed += max(len(keys) - count, 0)
 
-    async def _update(self, by: Sequence[Column], places: Sequence[int], rows: list[Key]) -> None:
+    async def _update(
+        self, by: Sequence[Column], places: Sequence[int], rows: list[Key], conditions: Sequence[str] = ()
+    ) -> None:
         """Each row has its key, and then the values of some columns."""
         casts = _casts([*by, *self._columns_at(places)])
-        same = " AND ".join(self._same(casts[: len(by)]))
+        same = " AND ".join([*self._same(casts[: len(by)]), *conditions])
         assigned = ", ".join(f"{name} = {cast}" for name, cast in casts[len(by) :])
         _, count = await self._run(f"UPDATE {self.name} t SET {assigned} FROM {_arrays(len(casts))} WHERE {same}", rows)
         self.missed += max(len(rows) - count, 0)
@@ -198,7 +238,9 @@ class Target:
         casts = _casts(self._columns_at(self._written))
         names, values = ", ".join(name for name, _ in casts), ", ".join(cast for _, cast in casts)
         into = self.name.removeprefix("ONLY ") + (f" ({names})" if casts else "")
-        text = f"INSERT INTO {into} OVERRIDING SYSTEM VALUE SELECT {values} FROM {_arrays(len(casts))}"
+        text = (
+            f"INSERT INTO {into} OVERRIDING SYSTEM VALUE SELECT {values} FROM {_arrays(len(casts))}{self._on_conflict}"
+        )
         whole = len(casts) == len(self._columns)
         await self._run(text, rows if whole else [[row[place] for place in self._written] for row in rows])
 
@@ -236,19 +278,14 @@ def _equality(reader: Reader, type_oid: int) -> str:
     return f"OPERATOR({quote_identifier(schema)}.=)"
 
 
-def _places_in(sent: Sequence[int], index: Index) -> list[int]:
-    """Where the columns of an index stand among those that are sent, by their attnums; nowhere unless all do."""
-    wanted = {part.column_id for part in index.columns}
-    return [place for place, attnum in enumerate(sent) if attnum in wanted] if wanted <= set(sent) else []
-
-
 def _casts(columns: Sequence[Column]) -> list[tuple[str, str]]:
     """The name of each column, and its value in the row `u` of `_arrays`."""
-    return [(name, f"u.c{place}::{type_name}") for place, (name, type_name) in enumerate(columns)]
+    return [(name, f'u."${place}"::{type_name}') for place, (name, type_name) in enumerate(columns)]
 
 
 def _arrays(count: int) -> str:
     """The rows `u` of the parameters. Rows without columns come as one array of NULLs."""
     count = count or 1
     arrays = ", ".join(f"${place + 1}::text[]" for place in range(count))
-    return f"unnest({arrays}) u ({', '.join(f'c{place}' for place in range(count))})"
+    names = ", ".join(f'"${place}"' for place in range(count))  # the table's own columns stand unqualified
+    return f"unnest({arrays}) u ({names})"

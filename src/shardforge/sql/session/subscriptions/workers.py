@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from shardforge.shard.waiting import cancel_all
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.replication import positions
 from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.catalog.replication.moves import MOVE
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
@@ -28,6 +30,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.subscriptions.applier import STATUS_SECONDS, Applier
 from shardforge.sql.session.subscriptions.first_copy import FirstCopy
+from shardforge.sql.session.subscriptions.moves import limit_comparison
 from shardforge.sql.session.subscriptions.source import Source
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
@@ -89,8 +92,10 @@ class Worker:
     async def run(self) -> None:
         """Work until this is cancelled."""
         self._instance.attempts[self._subscription.id] = self._attempts
+        care = partial(limit_comparison, self._instance, self._subscription, self._session)
+        beside = [asyncio.create_task(preemptible(care()))] if self._subscription.name == MOVE else []
         try:
-            await self._attempt_again()
+            await followed_by(self._attempt_again(), lambda: cancel_all(beside))
         finally:
             del self._instance.attempts[self._subscription.id]
 

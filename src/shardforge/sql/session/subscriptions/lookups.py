@@ -1,0 +1,72 @@
+"""The indexes that can find a row which the source names by all its values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.replication.publishing import identity_index
+from shardforge.sql.stored.definitions import Definitions
+from shardforge.sql.stored.expressions import bind_stored, columns_of
+from shardforge.sql.stored.shown import Reader
+
+
+class Term(NamedTuple):
+    """A column or an expression of an index."""
+
+    text: str
+    type_oid: int
+    place: int | None
+    """Where the column stands among those that are sent."""
+
+
+class Lookup(NamedTuple):
+    """The first terms of an index, as far as the sent columns give their values."""
+
+    terms: list[Term]
+    predicate: str
+    is_unique: bool
+
+    @property
+    def is_computed(self) -> bool:
+        """Whether a query has to tell a row's terms, or that the row is in the index."""
+        return bool(self.predicate) or any(term.place is None for term in self.terms)
+
+
+def key_places(table: Table, sent: Sequence[int]) -> list[int]:
+    """Where the columns of a key stand among those that are sent, by their attnums; nowhere if no key has them all."""
+    usable = {column.id for column in table.columns if column.not_null}.intersection(sent)
+    for index in filter(None, (identity_index(table), *table.indexes)):
+        wanted = {part.column_id for part in index.columns}
+        if (index.unique or index.primary) and index.predicate is None and _finds(index) and wanted <= usable:
+            return [place for place, attnum in enumerate(sent) if attnum in wanted]
+    return []
+
+
+def lookups(reader: Reader, table: Table, sent: Sequence[int]) -> list[Lookup]:
+    """The unique ones come first, and then those that need no query."""
+    return sorted(_lookups(Definitions(reader), table, sent), key=lambda one: (not one.is_unique, one.is_computed))
+
+
+def _lookups(shown: Definitions, table: Table, sent: Sequence[int]) -> Iterator[Lookup]:
+    def is_known(expression: str) -> bool:
+        return set(columns_of(bind_stored(table, expression))) <= set(sent)
+
+    types = {column.id: column.type_oid for column in table.columns}
+    for index in filter(_finds, table.indexes):
+        terms = []
+        for part in index.columns:
+            if part.expression is None and part.column_id in sent:
+                terms.append(Term(shown.index_column(table, part), types[part.column_id], sent.index(part.column_id)))
+            elif part.expression is not None and is_known(part.expression):
+                terms.append(Term(shown.index_column(table, part), part.type_oid, None))
+            else:
+                break
+        if terms and (index.predicate is None or is_known(index.predicate)):
+            predicate = "" if index.predicate is None else f"({shown.expression(table, index.predicate)})"
+            yield Lookup(terms, predicate, index.admits_once and len(terms) == len(index.columns))
+
+
+def _finds(index: Index) -> bool:
+    return index.state == "public" and index.method in ("btree", "hash")
