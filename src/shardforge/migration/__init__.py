@@ -1,10 +1,18 @@
 """`shardforge migrate`: moves a live PostgreSQL database in by a subscription, and opens the way back.
 
-    servers     connections to both sides that outlast a restart
-    tables      the source's tables, their digests, and copying one again
-    schema      roles, settings and the objects that pg_dump describes
-    findings    what would not work here
-    move        the steps of a move
+    trial           --check
+    move            the definitions, the first copy, and the comparison while writes go on
+    switch          --finish
+    way_back        --reverse and --back
+    rehearsal       --rehearse
 
-It is a client of both servers, and keeps no state of its own: each step asks them what is done already.
+    servers         connections to both sides that outlast a restart
+    sides           the two databases, and what is done alike in both directions
+    tables          their tables and keys; `selection` leaves some out, and `rows` reads and replaces their rows
+    findings        how the user is told what would not work; `obstacles` asks the source for that
+    schema          the objects that pg_dump describes, with `roles` and the `database` itself
+    progress        waiting for the subscription
+    comparison      proves both sides equal, by `source_changes` and the `workspace` in the cluster
+
+It is a client of both servers, and keeps its state in them: each step asks them what is done already.
 """

@@ -10,25 +10,44 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError
+from shardforge.sql.catalog.replication.connections import UNHINDERED
 
 Say: TypeAlias = Callable[[str], None]
+Connection: TypeAlias = psycopg.Connection[Any]
 
 PATIENCE_SECONDS: Final = 120.0
 """So long a server that has answered before may be away."""
 BRIEF_SECONDS: Final = 15.0
 """So long a server may answer with errors that pass. A cluster that cannot reach the source says the same."""
 RETRY_SECONDS: Final = 0.5
-_SETTINGS: Final = (
-    "SET datestyle = ISO; SET intervalstyle = postgres; SET extra_float_digits = 3; SET bytea_output = hex;"
-    " SET timezone = UTC; SET search_path = ''; SET statement_timeout = 0; SET row_security = off;"
-    " SET idle_in_transaction_session_timeout = 0; SET check_function_bodies = off; SET synchronous_commit = local"
+POLL_SECONDS: Final = 0.02
+TEXT_FORMS: Final = (
+    "SET datestyle = ISO",
+    "SET intervalstyle = postgres",
+    "SET extra_float_digits = 3",
+    "SET bytea_output = hex",
+    "SET timezone = UTC",
+    "SET search_path = ''",
 )
+_SETTINGS: Final = (
+    f"SET application_name = 'shardforge migrate'; {'; '.join(TEXT_FORMS)};"
+    " SET check_function_bodies = off; SET synchronous_commit = local"
+)
+
+
+def is_passing(sqlstate: str | None) -> bool:
+    """Whether an error may come from a restart or a lost node."""
+    return not sqlstate or sqlstate.startswith(("08", "40", "57P", "25006"))
+
+
+def reason_of(error: psycopg.Error) -> str:
+    """A driver's error in one line."""
+    return (error.diag.message_primary or str(error)).strip().partition("\n")[0]
 
 
 def error_of(error: psycopg.Error, side: str) -> DatabaseError:
     """A driver's error as one of ours, which says whose it is."""
-    said = error.diag
-    message = said.message_primary or str(error).strip().partition("\n")[0]
+    said, message = error.diag, reason_of(error)
     kind = QueryError if error.sqlstate else NetworkError
     return kind(
         f"{side}: {message}", error.sqlstate or "08006", detail=said.message_detail or "", hint=said.message_hint or ""
@@ -50,17 +69,22 @@ class Server:
         except psycopg.Error as error:
             raise error_of(error, side) from None
 
-    def connect(self, **more: Any) -> psycopg.Connection[Any]:
+    def connect(self, **more: Any) -> Connection:
         """Another connection."""
         connection = psycopg.connect(
             self.dsn, autocommit=True, connect_timeout=10, client_encoding="UTF8", prepare_threshold=None, **more
         )
-        connection.execute(_SETTINGS)
+        connection.execute(f"{_SETTINGS}; {UNHINDERED}")
         return connection
 
     def close(self) -> None:
         """End the connection."""
         self.connection.close()
+
+    @property
+    def version(self) -> int:
+        """The major version."""
+        return self.connection.info.server_version // 10000
 
     @property
     def dsn_with_password(self) -> str:
@@ -79,7 +103,7 @@ class Server:
                 cursor = self.connection.execute(text.encode(), parameters)
                 return cursor.fetchall() if cursor.description is not None else []
             except psycopg.Error as error:
-                lasting = error.sqlstate and not error.sqlstate.startswith(("08", "40", "57P", "25006"))
+                lasting = not is_passing(error.sqlstate)
                 patience = PATIENCE_SECONDS if self.connection.closed else 0 if lasting else BRIEF_SECONDS
                 if time.monotonic() - began >= patience:
                     raise error_of(error, self.side) from None
@@ -88,3 +112,39 @@ class Server:
     def value(self, text: str, parameters: Sequence[object] | None = None) -> Any:
         """The first value of a query's first row; None if it has no rows."""
         return next((row[0] for row in self.rows(text, parameters)), None)
+
+    def refusal(self, text: str) -> str:
+        """Try statements, and roll them back. Returns why they fail, or nothing."""
+        try:
+            with self.connection.transaction(force_rollback=True):
+                self.connection.execute(text.encode())
+        except psycopg.Error as error:
+            if self.connection.closed:
+                raise
+            return reason_of(error)
+        return ""
+
+    def subscribes(self, name: str) -> bool:
+        """Whether the database has this subscription."""
+        here = "pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database()"
+        return bool(self.rows(f"SELECT FROM {here} AND subname = %s", [name]))
+
+    def slot_name(self, prefix: str) -> str:
+        """A name for a slot of this database. Slots belong to the whole server."""
+        return f"{prefix}_{self.value('SELECT oid FROM pg_database WHERE datname = current_database()')}"
+
+    def has_slot(self, name: str) -> bool:
+        """Whether the slot is there, and still has its changes."""
+        usable = "wal_status IS DISTINCT FROM 'lost'"
+        return bool(self.rows(f"SELECT FROM pg_replication_slots WHERE slot_name = %s AND {usable}", [name]))
+
+    def drop_slot(self, name: str) -> None:
+        """Drop a slot if it is there. A consumer that was just stopped gets some time to leave."""
+        deadline = time.monotonic() + BRIEF_SECONDS
+        while (
+            active := self.value("SELECT active FROM pg_replication_slots WHERE slot_name = %s", [name])
+        ) is not None:
+            if active and time.monotonic() < deadline:
+                time.sleep(POLL_SECONDS)
+            else:
+                self.rows("SELECT pg_drop_replication_slot(%s)", [name])

@@ -1,30 +1,57 @@
-"""The tables of a database that hold rows, their digests, and copying one of them again."""
+"""The tables of a database that hold rows, and how their rows are identified."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
-from hashlib import blake2b
-from typing import Any, Final, NamedTuple
-
-import psycopg
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
 from shardforge.migration.servers import Server
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
+from shardforge.sql.catalog.replication.moves import INSERTS, MOVE
 
-OF_USERS: Final = (
-    "n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'"
+RELATIONS: Final = (
+    "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace"
+    f" WHERE n.nspname !~ '^pg_' AND n.nspname NOT IN ('information_schema', '{MOVE}')"
     " AND c.oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')"
 )
-"""A condition on pg_class c and pg_namespace n."""
+"""The relations of users, as the end of a query."""
+SENDS_GENERATED_SINCE: Final = 18
 _TABLES: Final = f"""
-    SELECT n.nspname, c.relname, c.relpersistence = 'p',
-        c.relreplident = 'f' OR pg_get_replica_identity_index(c.oid) IS NOT NULL,
-        ARRAY(SELECT attname::text FROM pg_attribute
-            WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum)
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind = 'r' AND {OF_USERS}
-    ORDER BY 1, 2"""
-_PIECE_BYTES: Final = 1 << 20
+    SELECT c.oid, nspname, relname, relfilenode, relpersistence = 'p', relreplident, relhasrules
+    FROM {RELATIONS} AND relkind = 'r' ORDER BY 2, 3"""
+_COLUMNS: Final = """
+    SELECT attrelid, attnum, attname, format_type(atttypid, atttypmod), attgenerated, attnotnull FROM pg_attribute
+    WHERE attrelid = ANY (%s::oid[]) AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
+_INDEXES: Final = """
+    SELECT indrelid, relname, indkey::text, indclass::text, indisprimary, indisreplident, indimmediate,
+        indisunique AND indimmediate AND indisvalid AND indpred IS NULL AND indexprs IS NULL
+    FROM pg_index JOIN pg_class c ON c.oid = indexrelid
+    WHERE indrelid = ANY (%s::oid[]) AND (indisunique OR indisexclusion) ORDER BY NOT indisprimary, relname"""
+_CLASSES: Final = "SELECT c.oid::text, nspname FROM pg_opclass c JOIN pg_namespace n ON n.oid = opcnamespace"
+
+
+class Column(NamedTuple):
+    """A column of a table."""
+
+    number: int
+    name: str
+    type: str
+    generated: str
+    """pg_attribute.attgenerated."""
+    not_null: bool
+
+
+class Key(NamedTuple):
+    """An index that could be a replica identity."""
+
+    name: str
+    columns: tuple[Column, ...]
+    operators: tuple[str, ...]
+    """The equality of each column. That of an extension's type lies outside the search path."""
+    primary: bool
+    chosen: bool
+    """Whether REPLICA IDENTITY USING INDEX has named it."""
 
 
 class Table(NamedTuple):
@@ -32,70 +59,84 @@ class Table(NamedTuple):
 
     name: str
     """With its schema, as SQL."""
+    oid: int
+    storage: int
     logged: bool
-    identified: bool
-    """Whether it has a replica identity, without which updates and deletes cannot be published."""
-    columns: str
+    columns: tuple[Column, ...]
+    keys: tuple[Key, ...]
+    identity: str
+    """pg_class.relreplident."""
+    can_be_full: bool
+    """Whether REPLICA IDENTITY FULL can be published. With a virtual column, the source would refuse updates."""
+    skips_conflicts: bool
+    """Whether it allows ON CONFLICT DO NOTHING."""
 
     @property
-    def reading(self) -> bytes:
-        """The statement that gives its rows."""
-        return f"COPY (SELECT {self.columns} FROM ONLY {self.name}) TO STDOUT".encode()
+    def key(self) -> Key | None:
+        """The key that the log has for each changed row."""
+        logged = (key for key in self.keys if {"d": key.primary, "i": key.chosen, "f": True}.get(self.identity))
+        return next(logged, None)
 
+    @property
+    def identified(self) -> bool:
+        """Whether it has a replica identity, without which updates and deletes cannot be published."""
+        return self.can_be_full if self.identity == "f" else self.key is not None
 
-class Digest(NamedTuple):
-    """The number of a table's rows, and the sum of their hashes: it does not depend on their order."""
+    @property
+    def publication(self) -> str | None:
+        """The publication for its changes; None if it is copied at the switch."""
+        if not self.logged:
+            return None
+        return MOVE if self.identified else INSERTS if self.skips_conflicts else None
 
-    rows: int
-    hashes: int
+    @property
+    def written(self) -> list[str]:
+        """The names of the columns that are copied and compared."""
+        return [column.name for column in self.columns if not column.generated]
 
 
 def tables_of(server: Server) -> dict[str, Table]:
     """The tables of users, by their names."""
+    tables = server.rows(_TABLES)
+    oids, schemas = [row[0] for row in tables], dict(server.rows(_CLASSES))
+    sent = ("", "s") if server.version >= SENDS_GENERATED_SINCE else ("",)
+    columns: dict[int, dict[str, Column]] = defaultdict(dict)
+    for oid, number, *facts in server.rows(_COLUMNS, [oids]):
+        columns[oid][str(number)] = Column(number, *facts)
+    keys: dict[int, list[Key]] = defaultdict(list)
+    immediate: dict[int, list[bool]] = defaultdict(list)
+    for oid, name, numbers, classes, primary, chosen, at_once, plain in server.rows(_INDEXES, [oids]):
+        immediate[oid].append(at_once)
+        operators = tuple(f"OPERATOR({quote_identifier(schemas.get(one, 'pg_catalog'))}.=)" for one in classes.split())
+        parts = tuple(columns[oid][number] for number in numbers.split()[: len(operators)]) if plain else ()
+        if parts and all(part.not_null and part.generated in sent for part in parts):
+            keys[oid].append(Key(name, parts, operators, primary, chosen))
     found = (
-        Table(quote_qualified(schema, name), logged, identified, ", ".join(map(quote_identifier, columns)))
-        for schema, name, logged, identified, columns in server.rows(_TABLES)
+        Table(
+            quote_qualified(schema, name),
+            oid,
+            storage,
+            logged,
+            tuple(columns[oid].values()),
+            tuple(keys[oid]),
+            identity,
+            can_be_full=all(column.generated != "v" for column in columns[oid].values()),
+            skips_conflicts=all(at_once and not has_rules for at_once in immediate[oid]),
+        )
+        for oid, schema, name, storage, logged, identity, has_rules in tables
     )
     return {table.name: table for table in found}
 
 
-def relations_of(server: Server, condition: str) -> list[str]:
-    """The names of the relations of users that meet a condition on pg_class c."""
-    joined = "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace"
-    rows = server.rows(f"SELECT nspname, relname FROM {joined} WHERE {condition} AND {OF_USERS} ORDER BY c.oid")
-    return [quote_qualified(*row) for row in rows]
+def relations_of(server: Server, condition: str) -> dict[str, int]:
+    """The names and oids of the relations of users that meet a condition on pg_class c, the oldest first."""
+    rows = server.rows(f"SELECT nspname, relname, c.oid FROM {RELATIONS} AND ({condition}) ORDER BY c.oid")
+    return {quote_qualified(schema, name): oid for schema, name, oid in rows}
 
 
-def digest(connection: psycopg.Connection[Any], table: Table) -> Digest:
-    """Read all rows of a table."""
-    rows = hashes = 0
-    with connection.cursor().copy(table.reading) as copy:
-        for line in copy:  # a message is a row
-            rows += 1
-            hashes += int.from_bytes(blake2b(line, digest_size=16).digest())
-    return Digest(rows, hashes)
-
-
-def differing(
-    one: psycopg.Connection[Any], other: psycopg.Connection[Any], tables: Sequence[Table]
-) -> dict[Table, tuple[Digest, Digest]]:
-    """The tables whose rows are not the same at both sides. Both are read at the same time."""
-    with ThreadPoolExecutor(2) as threads:
-        first, second = threads.map(lambda side: [digest(side, table) for table in tables], (one, other))
-    return {table: (a, b) for table, a, b in zip(tables, first, second, strict=True) if a != b}
-
-
-def copy_again(origin: psycopg.Connection[Any], goal: psycopg.Connection[Any], table: Table) -> None:
-    """Replace the rows of a table at one side by those at the other, without its triggers and foreign keys."""
-    with goal.transaction():
-        goal.execute("SET LOCAL session_replication_role = replica")
-        goal.execute(f"DELETE FROM ONLY {table.name}".encode())
-        writing = f"COPY {table.name} {f'({table.columns})' if table.columns else ''} FROM STDIN".encode()
-        with origin.cursor().copy(table.reading) as read, goal.cursor().copy(writing) as write:
-            piece = bytearray()
-            for line in read:
-                piece += line
-                if len(piece) > _PIECE_BYTES:
-                    write.write(piece)
-                    piece = bytearray()
-            write.write(piece)
+def with_descendants(oids: Iterable[int], edges: list[tuple[int, int]]) -> set[int]:
+    """Some relations, and all that pairs of a parent and a child lead to."""
+    found = set(oids)
+    while more := {child for parent, child in edges if parent in found} - found:
+        found |= more
+    return found

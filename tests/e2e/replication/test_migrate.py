@@ -13,8 +13,9 @@ from functools import partial
 import psycopg
 import pytest
 
+from shardforge.migration.rows import differing
 from shardforge.migration.servers import Server
-from shardforge.migration.tables import differing, tables_of
+from shardforge.migration.tables import tables_of
 from tests.e2e.commands import command
 from tests.e2e.replication.conftest import run
 from tests.e2e.replication.load import history_grows, pgbench
@@ -50,7 +51,7 @@ DELETE FROM shop.notes WHERE note = '1'; INSERT INTO shop.carts VALUES (1)
 
 
 def manual(source: str, hosts: str) -> list[list[str]]:
-    """The arguments of the manual's commands: the check, the move, and the switch."""
+    """The arguments of the manual's commands: the check, the move, the switch, and the way back."""
     lines = re.findall(r"^shardforge (migrate .*)", (ROOT / "docs/moving.md").read_text(), re.MULTILINE)
     return [[{'"$SOURCE"': source, '"$CLUSTER"': hosts}.get(word, word) for word in line.split()] for line in lines]
 
@@ -64,19 +65,19 @@ def typed(arguments: list[str], programs, status: int = 0) -> str:
 def equal(one: str, other: str, but: str = "") -> bool:
     with closing(Server("one", one)) as first, closing(Server("other", other)) as second:
         tables = [table for table in tables_of(first).values() if table.name != but]
-        return not differing(first.connection, second.connection, tables)
+        return not differing(first.connection, second.connection, tables, print)
 
 
 def test_a_shop_moves_in_and_its_old_database_follows(postgres, programs, fresh):
     fresh.start()
     run("psql", postgres.dsn, "-c", "CREATE DATABASE shop")
     source, target = f"{postgres.dsn} dbname=shop", f"{fresh.dsn} dbname=shop"
-    check, move, switch = manual(source, fresh.advertised)
+    check, move, switch, back = manual(source, fresh.advertised)
     with psycopg.connect(source, autocommit=True) as old:
         old.execute(SHOP + "CREATE FOREIGN DATA WRAPPER elsewhere")
         said = typed(check, programs, 1)
         assert "Does not work: foreign data wrapper elsewhere: " in said
-        assert "Note: table shop.notes: it has no primary key" in said
+        assert "ALTER TABLE shop.notes REPLICA IDENTITY FULL;" in said
         assert "Nothing was changed" in typed(move, programs, 2)
         assert not old.execute("SELECT FROM pg_publication UNION SELECT FROM pg_replication_slots").fetchall()
         old.execute("DROP FOREIGN DATA WRAPPER elsewhere")
@@ -97,13 +98,22 @@ def test_a_shop_moves_in_and_its_old_database_follows(postgres, programs, fresh)
     with psycopg.connect(target, autocommit=True) as new:
         assert new.execute("TABLE shop.total").fetchone() == (22,)
         new.execute("DELETE FROM shop.notes WHERE note = '2'; UPDATE shop.orders SET state = 'paid'")
-    until(lambda: equal(source, target))
+        until(lambda: equal(source, target))
+        new.execute("INSERT INTO shop.carts VALUES (2); INSERT INTO shop.orders (state) VALUES ('open')")
+        assert "may switch back" in typed(back, programs)
+        assert not new.execute("SELECT FROM pg_publication UNION SELECT FROM pg_replication_slots").fetchall()
+    assert equal(source, target)
+    with psycopg.connect(source, autocommit=True) as old:
+        assert old.execute("INSERT INTO shop.orders DEFAULT VALUES RETURNING id").fetchone() == (25,)
+        assert "gone back before" in typed([*back, "--copy-again", "*"], programs)
+        assert "has gone back" in typed(switch, programs, 2)
+        assert old.execute("SELECT max(id), (TABLE shop.total) FROM shop.orders").fetchone() == (25, 25)
 
 
 @pytest.mark.slow
 def test_pgbench_moves_into_three_nodes_while_both_sides_fail(postgres, programs, cluster):
     run("pgbench", "-iqs3", postgres.dsn)
-    _, move, switch = manual(postgres.dsn, ",".join(node.advertised for node in cluster.nodes.values()))
+    _, move, switch, back = manual(postgres.dsn, ",".join(node.advertised for node in cluster.nodes.values()))
     with pgbench(postgres.dsn, 300):
         program = [sys.executable, "-m", "shardforge", *move, "--pg-dump", programs / "pg_dump"]
         with subprocess.Popen(program, stdout=subprocess.PIPE, text=True) as first, cluster.connect() as client:
@@ -125,4 +135,4 @@ def test_pgbench_moves_into_three_nodes_while_both_sides_fail(postgres, programs
     print(f"writes stood for {time.monotonic() - stopped:.1f} s")
     with pgbench(cluster.dsn, 100):
         history_grows(partial(psycopg.connect, postgres.dsn))
-    until(lambda: equal(postgres.dsn, cluster.dsn))
+    assert "All 4 tables have equal digests" in typed(back, programs)

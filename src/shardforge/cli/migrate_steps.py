@@ -1,0 +1,102 @@
+"""The steps of `shardforge migrate`: the connections that each needs, and what the user is told around it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import typer
+from psycopg.conninfo import make_conninfo
+
+from shardforge.migration import database, findings, way_back
+from shardforge.migration.move import Move
+from shardforge.migration.selection import Selection
+from shardforge.migration.servers import Say, Server
+from shardforge.migration.sides import Sides
+from shardforge.migration.switch import Switch, check_finished
+from shardforge.migration.trial import Trial
+
+
+@dataclass(frozen=True, slots=True)
+class Steps:
+    """The options that several steps share."""
+
+    source: Server
+    cluster_dsn: str
+    name: str
+    """The database here; empty for that of the connection string."""
+    left_out: Selection
+    again: Collection[str]
+    reverse_dsn: str | None
+    skip_errors: bool
+
+    def target(self) -> Server:
+        """Connect to the database here."""
+        return Server("the cluster", make_conninfo(self.cluster_dsn, dbname=self.name or None))
+
+    @contextmanager
+    def _sides(self) -> Iterator[Sides]:
+        with closing(self.target()) as target:
+            yield Sides(self.source, target, typer.echo, self.left_out, skip_errors=self.skip_errors)
+
+    def check(self, pg_dump: Path | None, *, has_cluster: bool, reverse: bool, data_only: bool) -> None:
+        """The exit code is 1 if something blocks a move."""
+        from shardforge.embedded import EmbeddedClient  # it loads the whole server
+
+        trial, cluster, dsn = Trial(self.source, self.left_out), None, self.reverse_dsn
+        with ExitStack() as open_ones:
+            if has_cluster:
+                cluster = open_ones.enter_context(closing(Server("the cluster", self.cluster_dsn)))
+                name = self.name or cluster.connection.info.dbname
+                trial.try_cluster(cluster, name, data_only=data_only)
+                dsn = dsn or cluster.dsn_with_password
+                if not database.exists(cluster, name):
+                    dsn = make_conninfo(dsn, dbname=cluster.connection.info.dbname)
+            trial.try_way_back(dsn, needed=reverse)
+            node = open_ones.enter_context(EmbeddedClient(None, "shardforge", ""))
+            scratch = open_ones.enter_context(closing(Server("the trial", node.dsn)))
+            trial.try_definitions(scratch, cluster, pg_dump, skips=self.skip_errors or data_only)
+        for line in findings.lines(trial.found):
+            typer.echo(line)
+        if trial.wanted:
+            typer.echo(f"{trial.made} of {trial.wanted} roles and objects can be made here.")
+        if any(one.blocks for one in trial.found):
+            raise typer.Exit(1)
+        typer.echo("The database can move.")
+
+    def move(self, pg_dump: Path | None, *, data_only: bool) -> None:
+        """Make the database if it is not here, and move into it."""
+        with closing(Server("the cluster", self.cluster_dsn)) as cluster:
+            if self.name and not database.exists(cluster, self.name):
+                found = database.create(self.source, cluster, self.name, anyhow=self.skip_errors)
+                findings.refuse(() if self.skip_errors else found, "Create the database here, with another locale.")
+                for line in findings.lines(found, "Left out"):
+                    typer.echo(line)
+        with self._sides() as sides:
+            Move(sides).run(pg_dump, self.again, data_only=data_only)
+        typer.echo("The changes follow. When you are ready, stop the application's writes and add --finish.")
+
+    def switch(self, verdict: Say, *, finish: bool, reverse: bool) -> None:
+        """End the move, open the way back, or both."""
+        with self._sides() as sides:
+            dsn = self.reverse_dsn or sides.target.dsn_with_password
+            if finish:
+                Switch(sides, verdict).finish(self.again, dsn if reverse else None)
+            else:
+                check_finished(sides)
+                way_back.WayBack(sides).open_later(dsn)
+
+    def go_back(self, verdict: Say) -> None:
+        """Give the application back to the old database. A second run overwrites nothing there."""
+        with self._sides() as sides:
+            back = way_back.WayBack(sides)
+            if sides.recall(way_back.RETURNED):
+                typer.echo("The application has gone back before, so nothing is compared.")
+            else:
+                check_finished(sides)
+                verdict(way_back.STAY)
+                back.compare(self.again)
+            verdict(way_back.GO)
+            back.hand_over()

@@ -1,0 +1,159 @@
+"""The source's database itself: its locale, its version, its rights, and the defaults of its sessions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+import psycopg
+from psycopg.conninfo import make_conninfo
+
+from shardforge.errors import QueryError
+from shardforge.migration.findings import Definition, Finding
+from shardforge.migration.servers import Server
+from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+
+OLDEST_TOLD: Final = 15
+_VERSION: Final = "shardforge.postgresql_version"
+_OWN: Final = "FROM pg_database d WHERE datname = current_database()"
+_OF_SERVER: Final = """
+    timezone timezone_abbreviations datestyle intervalstyle extra_float_digits bytea_output
+    lc_monetary lc_numeric lc_time
+    default_text_search_config search_path standard_conforming_strings backslash_quote array_nulls transform_null_equals
+    xmlbinary xmloption default_transaction_isolation default_transaction_deferrable statement_timeout lock_timeout
+    idle_in_transaction_session_timeout idle_session_timeout transaction_timeout""".split()
+"""The settings of a server that an application would notice."""
+_HIDING: Final = ("user", "database user", "client")
+"""With these origins, a session does not see the server's value."""
+
+
+def exists(cluster: Server, name: str) -> bool:
+    """Whether the cluster has this database."""
+    return bool(cluster.rows("SELECT FROM pg_database WHERE datname = %s", [name]))
+
+
+def connect(cluster: Server, name: str) -> Server:
+    """Another database of the same server."""
+    return Server(cluster.side, make_conninfo(cluster.dsn, dbname=name))
+
+
+def create(source: Server, cluster: Server, name: str, *, anyhow: bool) -> list[Finding]:
+    """Make a database with the source's locale, or return why not. `anyhow`: then make it with the default."""
+    statement, locale, notices = f"CREATE DATABASE {quote_identifier(name)}", _locale(source), list[str]()
+    cluster.connection.add_notice_handler(lambda notice: notices.append(notice.message_primary or ""))
+    try:
+        cluster.rows(f"{statement} TEMPLATE template0 {locale}")
+    except QueryError as error:
+        if not error.sqlstate.startswith(("0A", "22", "42809", "42601", "55000")):
+            raise
+        if anyhow:
+            cluster.rows(statement)
+        return [Finding(locale, error.message)]
+    return [Finding(locale, notice, blocks=False) for notice in notices]
+
+
+def _locale(server: Server) -> str:
+    """The options of CREATE DATABASE. The columns of pg_database differ between the versions."""
+    own = server.value(f"SELECT to_json(d) {_OWN}")
+    provider = {"i": "icu", "b": "builtin"}.get(own.get("datlocprovider"))
+    options = {f"LC_{name}".upper(): own[f"dat{name}"] for name in ("collate", "ctype")}
+    if server.value("SHOW server_encoding") != "UTF8":
+        options = {name: re.sub(r"^([a-z]+_[A-Z]+).*", r"\1.UTF-8", value) for name, value in options.items()}
+    if provider:
+        locale = own.get("datlocale") or own.get("daticulocale")
+        options |= {
+            "LOCALE_PROVIDER": provider,
+            f"{provider}_LOCALE".upper(): locale,
+            "ICU_RULES": own.get("daticurules"),
+        }
+    return " ".join(f"{name} {quote_literal(value)}" for name, value in options.items() if value)
+
+
+def notes(source: Server, target: Server) -> Iterator[Finding]:
+    """How the database here will differ."""
+    if (there := _locale(source)) != (here := _locale(target)):
+        yield Finding("the database here", f"it has {here}, and the source has {there}", blocks=False)
+    if source.value(f"SELECT datconnlimit {_OWN}") >= 0:
+        yield Finding("the database's CONNECTION LIMIT", "it does not move; those of roles do", blocks=False)
+    if _own_defaults(source).get("default_transaction_read_only", "off") != "off":
+        remedy = f"ALTER DATABASE {_name(target)} RESET default_transaction_read_only"
+        yield Finding("default_transaction_read_only", "it moves with the database", remedy, blocks=False, where="Here")
+    for name, value in _server_values(source).items():
+        if value is None:
+            why = "the source's user has its own value, which hides the server's: set that here by ALTER DATABASE"
+            yield Finding(f"setting {name}", why, blocks=False)
+
+
+def server_settings(source: Server, target: Server) -> list[Definition]:
+    """The source's version, and what its server sets otherwise than the cluster, as settings of the database."""
+    wanted = {_VERSION: str(max(source.version, OLDEST_TOLD)), **_server_values(source)}
+    present, chosen = {_VERSION: str(target.version), **_server_values(target)}, _own_defaults(target)
+    return [
+        Definition(f"setting {name} = {value}", _setting(f"DATABASE {_name(target)}", name, value), needed=False)
+        for name, value in wanted.items()
+        if value is not None and name not in chosen and value != present.get(name, "0")
+    ]
+
+
+def _server_values(server: Server) -> dict[str, str | None]:
+    """What sessions of the database begin with, unless their role says otherwise. None: it cannot be seen."""
+    query = "SELECT lower(name), current_setting(name), source FROM pg_settings WHERE lower(name) = ANY (%s)"
+    with psycopg.connect(server.dsn, autocommit=True, connect_timeout=10, client_encoding="UTF8") as plain:
+        rows = plain.execute(query, [_OF_SERVER]).fetchall()
+    found = {name: None if origin in _HIDING else value for name, value, origin in rows}
+    of_files = """SELECT lower(s.name), coalesce(f.setting, boot_val)
+        FROM pg_settings s LEFT JOIN pg_file_settings f ON lower(f.name) = lower(s.name) AND applied"""
+    if None in found.values():
+        behind = ({} if server.refusal(of_files) else dict(server.rows(of_files))) | _own_defaults(server)
+        return {name: behind.get(name) if value is None else value for name, value in found.items()}
+    return found
+
+
+def _own_defaults(server: Server) -> dict[str, str]:
+    query = (
+        f"SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setrole = 0 AND setdatabase = (SELECT d.oid {_OWN})"
+    )
+    return {name.lower(): value for name, _, value in (text.partition("=") for (text,) in server.rows(query))}
+
+
+def own_settings(source: Server, target: Server, known: set[str]) -> Iterator[Definition]:
+    """The settings of the database and of roles. Those of superusers are often a provider's, and may stay behind."""
+    query = f"""SELECT setdatabase <> 0, rolname, rolsuper, unnest(setconfig)
+        FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole
+        WHERE setdatabase IN (0, (SELECT d.oid {_OWN})) ORDER BY setdatabase"""
+    for in_database, role, superuser, setting in source.rows(query):
+        name, _, value = setting.partition("=")
+        whose = f"DATABASE {_name(target)}"
+        if role is not None:
+            whose = f"ROLE {quote_identifier(role)}" + f" IN {whose}" * (in_database or role in known)
+        yield Definition(f"setting {name} of {role or 'the database'}", _setting(whose, name, value), not superuser)
+
+
+def _setting(whose: str, name: str, value: str) -> str:
+    values = [value]
+    if name == "search_path":
+        parts = re.findall(r'"((?:[^"]|"")*+)"|([^\s,]+)', value)
+        values = [quoted.replace('""', '"') or plain.lower() for quoted, plain in parts] or [""]
+    return f"ALTER {whose} SET {quote_identifier(name)} = {', '.join(map(quote_literal, values))}"
+
+
+def rights(source: Server, target: Server) -> Iterator[Definition]:
+    """The owner and the rights that pg_dump leaves out."""
+    [(owner, has_grants)] = source.rows(f"SELECT pg_get_userbyid(datdba), datacl IS NOT NULL {_OWN}")
+    database = f"DATABASE {_name(target)}"
+    statements = [f"ALTER {database} OWNER TO {quote_identifier(owner)}"]
+    statements += [f"REVOKE ALL ON {database} FROM PUBLIC, {quote_identifier(owner)}"] * has_grants
+    granted = "SELECT grantee = 0, pg_get_userbyid(grantee), privilege_type, is_grantable"
+    grants = f"{granted} FROM aclexplode((SELECT datacl {_OWN} AND cardinality(datacl) > 0))"
+    for public, grantee, right, passes in source.rows(grants):
+        to = "PUBLIC" if public else quote_identifier(grantee)
+        statements.append(f"GRANT {right} ON {database} TO {to}{' WITH GRANT OPTION' * passes}")
+    yield Definition("the rights on the database", "; ".join(statements))
+    # Up to PostgreSQL 14 this is the default, which the pg_dump of those versions does not write.
+    if source.value("SELECT has_schema_privilege('public', oid, 'CREATE') FROM pg_namespace WHERE nspname = 'public'"):
+        yield Definition("the rights on schema public", "GRANT CREATE ON SCHEMA public TO PUBLIC")
+
+
+def _name(server: Server) -> str:
+    return quote_identifier(server.connection.info.dbname)

@@ -1,0 +1,174 @@
+"""What keeps a source from moving, or lengthens its switch. Whatever is tried here is taken back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import psycopg
+
+from shardforge.migration.findings import Finding, listed
+from shardforge.migration.selection import Selection
+from shardforge.migration.servers import Server, reason_of
+from shardforge.migration.source_changes import PLUGIN
+from shardforge.migration.tables import RELATIONS, Table, relations_of
+from shardforge.migration.way_back import REVERSE
+from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
+from shardforge.sql.catalog.replication.moves import MOVE
+
+OLDEST_VERSION: Final = 13
+SLOTS: Final = 2
+CONNECTIONS: Final = 3
+"""The first copy has so many replication connections."""
+_TRIAL: Final = "shardforge_trial"
+_MANAGED: Final = {"rds.logical_replication": "1", "cloudsql.logical_decoding": "on"}
+"""The settings that providers have in place of wal_level."""
+_RIGHTS: Final = f"""
+    SELECT nspname, relname, pg_get_userbyid(relowner), relkind <> 'r' OR pg_has_role(relowner, 'USAGE'),
+        has_schema_privilege(n.oid, 'USAGE'), has_table_privilege(c.oid, 'SELECT'),
+        relkind = 'r' AND row_security_active(c.oid), relkind = 'S'
+    FROM {RELATIONS} AND relkind IN ('r', 'p', 'S') ORDER BY 1, 2"""
+_FUNCTIONS: Final = """
+    SELECT oid::regprocedure::text FROM pg_proc WHERE NOT has_function_privilege(oid, 'EXECUTE') AND proname IN (
+        'pg_logical_emit_message', 'pg_create_logical_replication_slot', 'pg_drop_replication_slot',
+        'pg_logical_slot_peek_changes', 'pg_replication_slot_advance')"""
+
+
+def of_server(source: Server) -> Iterator[Finding]:
+    """What the source and its user lack for logical replication."""
+    if source.version < OLDEST_VERSION:
+        yield Finding("the source", f"it is older than PostgreSQL {OLDEST_VERSION}")
+    elif source.value("SELECT pg_is_in_recovery()"):
+        yield Finding("the source", "it is a standby, where nothing can be published")
+    else:
+        settings = list(_of_settings(source))
+        yield from settings
+        yield from _of_user(source, tries_slot=not settings)
+
+
+def _of_settings(source: Server) -> Iterator[Finding]:
+    is_superuser = source.value("SHOW is_superuser") == "on"
+
+    def needed(name: str, value: object) -> Finding:
+        how = "" if is_superuser else ". A managed source has it among its provider's parameters"
+        remedy = f"ALTER SYSTEM SET {name} = {value}" if is_superuser else ""
+        return Finding(name, f"it must be {value}, which needs a restart of the source{how}", remedy)
+
+    if source.value("SHOW wal_level") != "logical":
+        own = (item for item in _MANAGED.items() if source.value("SELECT current_setting(%s, true)", item[:1]))
+        yield needed(*next(own, ("wal_level", "logical")))
+    for name, more, used in (
+        ("max_replication_slots", SLOTS, "pg_replication_slots WHERE (database, slot_name ~ '^shardforge_')"),
+        (
+            "max_wal_senders",
+            CONNECTIONS,
+            "pg_stat_replication WHERE (current_database(), application_name ~ '^shardforge')",
+        ),
+    ):
+        wanted = more + source.value(f"SELECT count(*) FROM {used} IS DISTINCT FROM (current_database(), true)")
+        if int(source.value(f"SHOW {name}")) < wanted:
+            yield needed(name, wanted)
+
+
+def _of_user(source: Server, *, tries_slot: bool) -> Iterator[Finding]:
+    user, database = map(quote_identifier, source.rows("SELECT current_user, current_database()")[0])
+    if why := source.refusal(f"CREATE PUBLICATION {_TRIAL}"):
+        yield Finding("a publication", why, f"GRANT CREATE ON DATABASE {database} TO {user}")
+    for (function,) in source.rows(_FUNCTIONS):
+        yield Finding(function, "the user may not call it", f"GRANT EXECUTE ON FUNCTION {function} TO {user}")
+    try:
+        source.connect(replication="database").close()
+    except psycopg.Error as error:
+        # Amazon gives the right by a role. A member lacks nothing that the user could mend by a statement.
+        member = source.value("SELECT pg_has_role(oid, 'USAGE') FROM pg_roles WHERE rolname = 'rds_replication'")
+        lacks_right = "to start wal" in str(error).lower()
+        remedy = f"ALTER ROLE {user} REPLICATION" if member is None else f"GRANT rds_replication TO {user}"
+        remedy = remedy if lacks_right and not member else ""
+        yield Finding("a replication connection", reason_of(error), remedy, blocks=not (lacks_right and member))
+    else:
+        yield from _of_plugin(source) if tries_slot else ()
+
+
+def _of_plugin(source: Server) -> Iterator[Finding]:
+    slot = f"pg_create_logical_replication_slot('{_TRIAL}_' || pg_backend_pid(), '{PLUGIN}', true)"
+    try:
+        source.connection.execute(
+            f"SET LOCAL lock_timeout = '2s'; SELECT pg_drop_replication_slot(slot_name) FROM {slot}"
+        )
+    except psycopg.errors.LockNotAvailable:
+        why = "a new slot waits for it to end. See pg_stat_activity and pg_prepared_xacts"
+        yield Finding("a long transaction at the source", why, blocks=False)
+    except psycopg.Error as error:
+        why = f"{reason_of(error)}. Without it, --finish reads all rows while writes stand"
+        yield Finding(f"the plug-in {PLUGIN}", why, blocks=False)
+
+
+def of_tables(source: Server, tables: dict[str, Table], left_out: Selection) -> Iterator[Finding]:
+    """The rows that cannot be read or published, and those that move in another way than the rest."""
+    user, other = (
+        quote_identifier(source.value("SELECT current_user")),
+        "--exclude-table or --exclude-schema leaves it out",
+    )
+    relations = left_out.others({quote_qualified(*row[:2]): row for row in source.rows(_RIGHTS)})
+    for name, (schema, _, owner, owns, uses, reads, filtered, counts) in relations.items():
+        what = f"{'sequence' if counts else 'table'} {name}"
+        if not owns and name in tables and tables[name].publication:
+            yield Finding(what, f"only its owner may publish it. {other}", f"GRANT {quote_identifier(owner)} TO {user}")
+        elif not (uses and reads):
+            right = f"SELECT ON {name}" if uses else f"USAGE ON SCHEMA {quote_identifier(schema)}"
+            yield Finding(what, f"the user may not read it. {other}", f"GRANT {right} TO {user}")
+        elif filtered:
+            yield Finding(what, f"row security hides rows from the user. {other}", f"ALTER ROLE {user} BYPASSRLS")
+    yield from of_identities(tables.values())
+    if count := source.value("SELECT count(*) FROM pg_largeobject_metadata"):
+        yield Finding(f"{count} large objects", "they do not move: dump and restore them at the switch", blocks=False)
+
+
+def of_identities(tables: Iterable[Table]) -> Iterator[Finding]:
+    """The tables whose changes do not all follow."""
+    for table in tables:
+        what, alter = f"table {table.name}", f"ALTER TABLE {table.name}"
+        if not table.logged:
+            why = "--finish copies an unlogged table while writes stand"
+            yield Finding(what, why, f"{alter} SET LOGGED", blocks=False)
+        elif not table.identified:
+            identity = f"USING INDEX {quote_identifier(table.keys[0].name)}" if table.keys else "FULL"
+            remedy = f"{alter} REPLICA IDENTITY {identity}" if table.keys or table.can_be_full else ""
+            why = "nothing follows. --finish copies the table"
+            if table.publication:
+                why = "only inserts follow. If rows change, --finish copies the table again"
+            yield Finding(what, f"without a replica identity {why} while writes stand", remedy, blocks=False)
+
+
+def of_cluster(source: Server, cluster: Server) -> Iterator[Finding]:
+    """Whether the cluster's user may subscribe, and its node reaches the source."""
+    if why := subscription_refusal(cluster, source.dsn_with_password):
+        yield Finding("the cluster's subscription", why)
+
+
+def of_other_moves(source: Server) -> Iterator[Finding]:
+    """What another move has left at the source."""
+    why = "the source is part of another move. End that, unless it is needed"
+    if source.subscribes(REVERSE):
+        yield Finding(f"subscription {REVERSE}", why, f"DROP SUBSCRIPTION {REVERSE}")
+    if source.has_slot(slot := source.slot_name(MOVE)):
+        yield Finding(f"slot {slot}", why, f"SELECT pg_drop_replication_slot('{slot}')")
+
+
+def of_database(target: Server, tables: Iterable[str], *, data_only: bool) -> Iterator[Finding]:
+    """The tables that are in the way here."""
+    both = sorted(relations_of(target, "relkind = 'r'").keys() & tables)
+    why = "it is here already. Choose another --database, or give --data-only if the tables are empty and ready"
+    if data_only:
+        both = [name for name in both if target.rows(f"SELECT FROM ONLY {name} LIMIT 1")]
+        why = "it has rows here already"
+    if both:
+        yield Finding(f"table {listed(both)}", why)
+
+
+def subscription_refusal(subscriber: Server, dsn: str | None) -> str:
+    """Why a server cannot subscribe to another; nothing if it can. Without a `dsn`, only its user's right is tried."""
+    return subscriber.refusal(
+        f"CREATE SUBSCRIPTION {_TRIAL} CONNECTION {quote_literal(dsn or 'password=unused')} PUBLICATION {_TRIAL}"
+        f" WITH (connect = {dsn is not None}, enabled = false, create_slot = false, copy_data = false)"
+    )

@@ -1,0 +1,138 @@
+"""Waits for the subscription of a move, says how far it is, and gives up on an error that lasts."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.migration.servers import BRIEF_SECONDS, PATIENCE_SECONDS, POLL_SECONDS
+from shardforge.migration.sides import Sides
+from shardforge.sql.catalog.replication.moves import MOVE
+
+ASK_SECONDS: Final = 0.5
+"""The cluster is asked less often than the source, because the question takes its time from the applier."""
+SAY_SECONDS: Final = 5.0
+TREND_SECONDS: Final = 10.0
+LOSS_SECONDS: Final = 2.0
+"""A move loses ground if its lag has grown by so much within TREND_SECONDS."""
+
+_STATE: Final = f"""
+    SELECT subenabled, pid IS NOT NULL, last_error, extract(epoch FROM lag)::float8
+    FROM pg_subscription s JOIN pg_stat_subscription t ON t.subid = s.oid WHERE s.subname = '{MOVE}'"""
+_COPIES: Final = f"""
+    SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*),
+        (SELECT coalesce(sum(tuples_processed), 0) FROM pg_stat_progress_copy WHERE datname = current_database())
+    FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid WHERE subname = '{MOVE}'"""
+_AWAY: Final = re.compile("could not connect|was lost|does not answer|is active for|terminating connection")
+_REMEDIES: Final = {
+    "row-level security|permission denied|max_wal_senders|slots are in use": "--check prints how to mend the source.",
+    "encoding": "Mend that text at the source.",
+    "transaction_memory": "Raise sql.transaction_memory, or pass that transaction by with --copy-again TABLE.",
+    _AWAY.pattern: "Every node must reach the source by its connection string.",
+    "": "Remove the cause, or add --copy-again TABLE or --exclude-table TABLE.",
+}
+
+
+class State(NamedTuple):
+    """What the cluster says of the subscription."""
+
+    enabled: bool
+    working: bool
+    error: str | None
+    """Why the last attempt has ended. It stays while the next one is at work."""
+    lag: float | None
+    ready: int = 0
+    tables: int = 0
+    copied: int = 0
+
+
+class History:
+    """Judges the states of a subscription over time."""
+
+    def __init__(self, patience: float) -> None:
+        """`patience`: for how many seconds the source may be away."""
+        self._patience = patience
+        self._failing_since: dict[tuple[int, bool], float] = {}
+        self._lags: deque[tuple[float, float]] = deque()
+
+    def line(self, state: State, now: float) -> str:
+        """What to tell the user. Raises: 55000 if the subscription has stopped, or fails again and again."""
+        if not state.enabled:
+            raise _failure("the subscription has stopped", state.error or "It is disabled.")
+        if state.error is None:
+            self._failing_since.clear()
+        elif not state.working:
+            away = bool(_AWAY.search(state.error))
+            since = self._failing_since.setdefault((state.ready, away), now)
+            if now - since >= (self._patience if away else BRIEF_SECONDS):
+                raise _failure("the subscription fails again and again", state.error)
+            return f"Waiting: {state.error}"
+        if state.ready < state.tables:
+            return f"Copying: {state.ready} of {state.tables} tables are done, and {state.copied:,} rows of the next."
+        return "Waiting for changes." if state.lag is None else self._trend(state.lag, now)
+
+    def _trend(self, lag: float, now: float) -> str:
+        lags = self._lags
+        lags.append((now, lag))
+        while len(lags) > 1 and now - lags[1][0] >= TREND_SECONDS:
+            lags.popleft()
+        then, before = lags[0]
+        if now - then < TREND_SECONDS or lag - before < LOSS_SECONDS:
+            return f"Following: {lag:.1f} s behind."
+        return (
+            f"Losing ground: {lag:.0f} s behind, after {before:.0f} s."
+            " The source writes faster than the cluster applies."
+            " Lessen its load, or look here for locks and for tables without an index."
+        )
+
+
+def _failure(message: str, cause: str) -> QueryError:
+    remedy = next(text for pattern, text in _REMEDIES.items() if re.search(pattern, cause))
+    hint = f"{remedy} Then run the move again, without --finish. Until then its slots keep the source's log."
+    return QueryError(message, "55000", detail=cause, hint=hint)
+
+
+class Progress:
+    """The waits of one command."""
+
+    def __init__(self, sides: Sides, patience: float = PATIENCE_SECONDS) -> None:
+        self._sides, self._history = sides, History(patience)
+        self._is_copied = False
+        self._said_at, self._said = time.monotonic(), ""
+
+    def flush(self) -> str:
+        """Write out the source's commits, also those that were not synchronous, and return a position behind them."""
+        return str(self._sides.source.value("SELECT pg_logical_emit_message(true, 'shardforge', 'mark')::text"))
+
+    def wait_for_copies(self) -> None:
+        """Return when all tables are copied."""
+        self._wait(lambda: True)
+
+    def catch_up(self) -> None:
+        """Return when all is applied that the source has committed so far."""
+        reached = "SELECT confirmed_flush_lsn >= %s::pg_lsn FROM pg_replication_slots WHERE slot_name = %s"
+        position = self.flush()
+        self._wait(lambda: bool(self._sides.source.value(reached, [position, self._sides.slot])))
+
+    def _wait(self, is_reached: Callable[[], bool]) -> None:
+        while True:
+            line, asked_at = self._history.line(self._state(), time.monotonic()), time.monotonic()
+            while time.monotonic() - asked_at < ASK_SECONDS:
+                if self._is_copied and is_reached():
+                    return
+                time.sleep(POLL_SECONDS)
+            if asked_at - self._said_at > SAY_SECONDS and line != self._said:
+                self._sides.say(line)
+                self._said_at, self._said = asked_at, line
+
+    def _state(self) -> State:
+        target = self._sides.target
+        if not (rows := target.rows(_STATE)):
+            raise QueryError("the subscription was dropped", "55000")
+        state = State(*rows[0], *(() if self._is_copied else target.rows(_COPIES)[0]))
+        self._is_copied = state.ready == state.tables
+        return state

@@ -1,0 +1,105 @@
+"""The source's roles and memberships. Whatever gives a role other rights here than there is told."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from shardforge.migration.findings import Definition, Finding
+from shardforge.migration.servers import Server
+from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+
+_ATTRIBUTES: Final = {
+    "rolsuper": "SUPERUSER",
+    "rolinherit": "INHERIT",
+    "rolcreaterole": "CREATEROLE",
+    "rolcreatedb": "CREATEDB",
+    "rolcanlogin": "LOGIN",
+    "rolreplication": "REPLICATION",
+    "rolbypassrls": "BYPASSRLS",
+}
+_OPTIONS_SINCE: Final = 16
+_PARAMETERS_SINCE: Final = 15
+_PARAMETERS: Final = """
+    SELECT DISTINCT parname, coalesce(rolname, 'PUBLIC') FROM pg_parameter_acl
+    CROSS JOIN aclexplode(paracl) LEFT JOIN pg_roles r ON r.oid = grantee WHERE rolsuper IS NOT TRUE ORDER BY 1, 2"""
+
+
+def definitions(source: Server, known: set[str]) -> Iterator[Definition]:
+    """The roles that are not `known` here, and all memberships that one of them has a part in."""
+    new = {name: words for name, words in _attributes(source).items() if name not in known}
+    verifiers = _verifiers(source) or {}
+    for name, limit, until in source.rows(
+        "SELECT rolname, rolconnlimit, rolvaliduntil::text FROM pg_roles ORDER BY oid"
+    ):
+        if name in new:
+            words = [*new[name], f"CONNECTION LIMIT {limit}"]
+            words += [f"PASSWORD {quote_literal(verifiers[name])}"] if verifiers.get(name, "")[:5] == "SCRAM" else []
+            words += [f"VALID UNTIL {quote_literal(until)}"] if until else []
+            yield Definition(f"role {name}", f"CREATE ROLE {quote_identifier(name)} {' '.join(words)}")
+    for (role, member), options in _memberships(source).items():
+        if role in new or member in new:
+            yield Definition(f"membership of {member} in {role}", _grant(source, role, member, options))
+
+
+def notes(source: Server, target: Server) -> Iterator[Finding]:
+    """What does not move, and how the roles that both sides have differ."""
+    there, here, verifiers = _attributes(source), _attributes(target), _verifiers(source)
+    if verifiers is None:
+        yield Finding("passwords", "the source's user may not read them: set them again here", blocks=False)
+    for name, words in there.items():
+        if name not in here and (verifiers or {}).get(name, "").startswith("md5"):
+            yield Finding(f"role {name}", "the password is an MD5 hash: set it again here", blocks=False)
+        if source.version >= _OPTIONS_SINCE and "CREATEROLE" in words and "NOSUPERUSER" in words:
+            why = "CREATEROLE here manages all roles but superusers, as in PostgreSQL 15"
+            yield _here(f"role {name}", why, f"ALTER ROLE {quote_identifier(name)} NOCREATEROLE")
+    for setting, role in source.rows(_PARAMETERS) if source.version >= _PARAMETERS_SINCE else ():
+        yield Finding(f"the right of {role} on {setting}", "rights on settings do not move", blocks=False)
+    both = {name for name in there.keys() & here.keys() if "NOSUPERUSER" in there[name] + here[name]}
+    why = "the cluster has the role already, with other rights"
+    for name in sorted(both):
+        if other := [word for word in there[name] if word not in here[name]]:
+            yield _here(f"role {name}", why, f"ALTER ROLE {quote_identifier(name)} {' '.join(other)}")
+    wanted, present = _memberships(source), _memberships(target)
+    for role, member in sorted(wanted.keys() | present.keys()):
+        options = wanted.get((role, member))
+        if member in both and (role in here or role not in there) and options != present.get((role, member)):
+            remedy = f"REVOKE {quote_identifier(role)} FROM {quote_identifier(member)}"
+            remedy += f"; {_grant(source, role, member, options)}" if options else ""
+            yield _here(f"membership of {member} in {role}", why, remedy)
+
+
+def _here(what: str, why: str, remedy: str) -> Finding:
+    return Finding(what, why, remedy, blocks=False, where="Here")
+
+
+def _attributes(server: Server) -> dict[str, list[str]]:
+    rows = server.rows(f"SELECT rolname, {', '.join(_ATTRIBUTES)} FROM pg_roles WHERE rolname !~ '^pg_' ORDER BY 1")
+    return {
+        name: [word if flag else f"NO{word}" for word, flag in zip(_ATTRIBUTES.values(), flags, strict=True)]
+        for name, *flags in rows
+    }
+
+
+def _verifiers(source: Server) -> dict[str, str] | None:
+    """None: the user may not read them. A provider may refuse that in spite of the table's privileges."""
+    query = "SELECT rolname, rolpassword FROM pg_authid WHERE rolpassword IS NOT NULL"
+    return None if source.refusal(query) else dict(source.rows(query))
+
+
+def _memberships(server: Server) -> dict[tuple[str, str], list[bool]]:
+    """ADMIN, INHERIT and SET by role and member. The grants of several grantors add up."""
+    inherits, sets = ("inherit_option", "set_option") if server.version >= _OPTIONS_SINCE else ("rolinherit", "true")
+    rows = server.rows(
+        f"SELECT pg_get_userbyid(roleid), rolname, bool_or(admin_option), bool_or({inherits}), bool_or({sets})"
+        " FROM pg_auth_members JOIN pg_roles r ON r.oid = member GROUP BY 1, 2 ORDER BY 1, 2"
+    )
+    return {(role, member): options for role, member, *options in rows}
+
+
+def _grant(source: Server, role: str, member: str, options: list[bool]) -> str:
+    admin, inherits, sets = options
+    grant = f"GRANT {quote_identifier(role)} TO {quote_identifier(member)}"
+    if source.version < _OPTIONS_SINCE:
+        return grant + " WITH ADMIN OPTION" * admin
+    return grant + f" WITH ADMIN {admin}, INHERIT {inherits}, SET {sets}".upper()

@@ -1,0 +1,181 @@
+"""The rows of a table: their digest, and replacing them by those of the other side."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+from dataclasses import dataclass
+from hashlib import blake2b
+from itertools import islice
+from typing import Final, NamedTuple, TypeAlias
+
+import psycopg
+
+from shardforge.errors import QueryError
+from shardforge.migration.servers import Connection, Say
+from shardforge.migration.tables import Table
+from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+
+Values: TypeAlias = Mapping[str, str | None]
+"""The texts of a row, by the names of their columns."""
+
+SAY_SECONDS: Final = 5.0
+_PIECE_BYTES: Final = 1 << 20
+_KEYS_AT_ONCE: Final = 1000
+_DELETES_AT_ONCE: Final = 100_000
+_ESCAPES: Final = str.maketrans(
+    {sign: f"\\{letter}" for sign, letter in zip("\\\b\f\n\r\t\v", "\\bfnrtv", strict=True)}
+)
+_NOT_VALID: Final = """
+    SELECT contypid <> 0, CASE WHEN contypid <> 0 THEN contypid::regtype::text ELSE conrelid::regclass::text END,
+        conname, pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint')
+    FROM pg_constraint WHERE contype IN ('c', 'n') AND NOT convalidated AND coninhcount = 0 AND (
+        contypid <> 0 OR conname IN (SELECT conname FROM pg_constraint WHERE conrelid = ANY (%s::regclass[])))"""
+
+
+@dataclass(slots=True)
+class Digest:
+    """The number of a table's rows, and the sum of their hashes: it does not depend on their order."""
+
+    rows: int = 0
+    hashes: int = 0
+
+
+Differences: TypeAlias = dict[str, tuple[Digest, Digest]]
+"""The digests of some tables at the source and here."""
+
+
+class Check(NamedTuple):
+    """A constraint that is NOT VALID, and was dropped for a copy."""
+
+    of_domain: bool
+    statements: str
+    """They add it again."""
+
+
+def hash_of(columns: Sequence[str], row: Values) -> int:
+    """What a row adds to a digest."""
+    fields = ("\\N" if value is None else value.translate(_ESCAPES) for value in map(row.get, columns))
+    return _hash(("\t".join(fields) + "\n").encode())
+
+
+def _hash(line: psycopg.abc.Buffer) -> int:
+    return int.from_bytes(blake2b(line, digest_size=16).digest())
+
+
+def _lines(connection: Connection, table: Table, clauses: str = "") -> Iterator[psycopg.abc.Buffer]:
+    columns = ", ".join(f"t.{quote_identifier(name)}" for name in table.written)
+    query = f"COPY (SELECT {columns} FROM ONLY {table.name} t {clauses}) TO STDOUT"
+    # The rollback frees the table's lock, so that DDL need not wait for the end of a long snapshot.
+    with connection.transaction(force_rollback=True), connection.cursor().copy(query.encode()) as copy:
+        yield from copy  # a message is a row
+
+
+def hashes_by_key(connection: Connection, table: Table, keys: Collection[tuple[str, ...]]) -> set[int]:
+    """The hashes of the rows that have these keys."""
+    key, left, found = table.key, iter(keys), set[int]()
+    assert key is not None, "only such a table has keys"
+    names = ", ".join(f"c{place}" for place in range(len(key.columns)))
+    same = " AND ".join(
+        f"t.{quote_identifier(column.name)} {key.operators[place]} u.c{place}::{column.type}"
+        for place, column in enumerate(key.columns)
+    )
+    while some := list(islice(left, _KEYS_AT_ONCE)):
+        arrays = (psycopg.sql.quote(list(values), connection) + "::text[]" for values in zip(*some, strict=True))
+        found.update(map(_hash, _lines(connection, table, f"JOIN unnest({', '.join(arrays)}) u ({names}) ON {same}")))
+    return found
+
+
+def digests(one: Connection, other: Connection, table: Table, say: Say) -> tuple[Digest, Digest]:
+    """Read all rows of a table at both sides, at the same time."""
+
+    def read(connection: Connection, digest: Digest) -> None:
+        for line in _lines(connection, table):
+            digest.rows += 1
+            digest.hashes += _hash(line)
+
+    first, second = Digest(), Digest()
+    with ThreadPoolExecutor(2) as threads:
+        readers = {threads.submit(read, one, first): one, threads.submit(read, other, second): other}
+        try:
+            while True:
+                done, running = wait(readers, SAY_SECONDS, FIRST_EXCEPTION)
+                for reader in done:
+                    reader.result()
+                if not running:
+                    return first, second
+                say(f"Comparing {table.name}: {min(first.rows, second.rows):,} rows are read.")
+        finally:
+            for reader, connection in readers.items():
+                if not reader.done():
+                    connection.cancel()
+
+
+def differing(source: Connection, target: Connection, tables: Collection[Table], say: Say) -> Differences:
+    """The tables whose rows are not the same at both sides."""
+    found = {table.name: digests(source, target, table, say) for table in tables}
+    return {name: (there, here) for name, (there, here) in found.items() if there != here}
+
+
+def refuse_differences(found: Differences, hint: str) -> None:
+    """Raises: 55000 if there are any."""
+    if found:
+        lines = (f"{name}: {there.rows} rows there, {here.rows} here" for name, (there, here) in found.items())
+        raise QueryError("the digests of some tables differ", "55000", detail="\n  ".join(lines), hint=hint)
+
+
+def drop_unproved_checks(connection: Connection, tables: Collection[str]) -> list[Check]:
+    """Drop the constraints that old rows of these tables may break. An inherited one is dropped at its origin."""
+    found = []
+    for of_domain, owner, name, definition, comment in connection.execute(_NOT_VALID, [list(tables)]).fetchall():
+        alter, constraint = (
+            f"ALTER {'DOMAIN' if of_domain else 'TABLE'} {owner}",
+            f"CONSTRAINT {quote_identifier(name)}",
+        )
+        connection.execute(f"{alter} DROP {constraint}".encode())
+        statements = f"{alter} ADD {constraint} {definition}"
+        if comment is not None:
+            statements += f"; COMMENT ON {constraint} ON {'DOMAIN ' * of_domain}{owner} IS {quote_literal(comment)}"
+        found.append(Check(of_domain, statements))
+    return found
+
+
+def empty(connection: Connection, table: Table) -> None:
+    """Remove all rows of a table, in a session that fires no triggers."""
+    if not connection.execute(f"SELECT FROM ONLY {table.name} LIMIT 1".encode()).fetchall():
+        return
+    try:
+        with connection.transaction():
+            connection.execute(f"TRUNCATE ONLY {table.name}".encode())
+    except psycopg.errors.FeatureNotSupported:  # a foreign key names it
+        key = ", ".join(quote_identifier(column.name) for one in table.keys[:1] for column in one.columns) or "ctid"
+        some = f"SELECT {key} FROM ONLY {table.name} LIMIT {_DELETES_AT_ONCE}"
+        deleted = _DELETES_AT_ONCE
+        while deleted >= _DELETES_AT_ONCE:
+            deleted = connection.execute(f"DELETE FROM ONLY {table.name} WHERE ({key}) IN ({some})".encode()).rowcount
+
+
+def copy(origin: Connection, goal: Connection, table: Table, clauses: str = "") -> None:
+    """Add the rows of a table at one side to those at the other."""
+    columns = f"({', '.join(map(quote_identifier, table.written))})" if table.written else ""
+    with goal.cursor().copy(f"COPY {table.name} {columns} FROM STDIN".encode()) as writer:
+        piece = bytearray()
+        for line in _lines(origin, table, clauses):
+            piece += line
+            if len(piece) > _PIECE_BYTES:
+                writer.write(piece)
+                piece = bytearray()
+        writer.write(piece)
+
+
+def copy_again(origin: Connection, goal: Connection, table: Table) -> None:
+    """Replace the rows of a table at one side by those at the other, without its triggers and foreign keys."""
+    fires = "SELECT FROM pg_class WHERE oid = %s::regclass AND (relhastriggers OR relhasrules)"
+    with goal.transaction():
+        if goal.execute(fires, [table.name]).fetchall():  # not every owner may set it
+            goal.execute("SET LOCAL session_replication_role = replica")
+        checks = drop_unproved_checks(goal, [table.name])
+        empty(goal, table)
+        copy(origin, goal, table)
+        for check in checks:
+            goal.execute(check.statements.encode())

@@ -1,0 +1,117 @@
+"""`--finish`. One transaction here ends the move; whatever fails before it leaves the move under way."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import nullcontext
+from typing import Final
+
+import psycopg
+
+from shardforge.errors import QueryError
+from shardforge.migration import rows, workspace
+from shardforge.migration.comparison import Comparison
+from shardforge.migration.progress import Progress
+from shardforge.migration.servers import BRIEF_SECONDS
+from shardforge.migration.sides import Sides, unsubscription
+from shardforge.migration.tables import Table
+from shardforge.migration.way_back import RETURNED, WayBack
+from shardforge.sql.catalog.replication.moves import INSERTS, MOVE, comparison_slot
+
+LOCK_SECONDS: Final = 5
+STAY: Final = "The application must not switch. It can go on at the source."
+UNSURE: Final = "The application must not switch yet, and its writes must stay stopped. Run --finish again."
+GO: Final = "The application may switch to ShardForge all the same: its data is complete. Run the command again."
+
+
+class Switch:
+    """The end of a move."""
+
+    def __init__(self, sides: Sides, verdict: Callable[[str], None]) -> None:
+        """`verdict` gets what the user is to be told if something fails from then on."""
+        self._sides, self._source, self._target, self._say = sides, sides.source, sides.target, sides.say
+        self._verdict, self._has_ended = verdict, False
+
+    def finish(self, again: Collection[str], reverse_dsn: str | None) -> None:
+        """Prove both sides equal and unsubscribe. With `reverse_dsn`, let the source follow the cluster."""
+        try:
+            if self._target.subscribes(MOVE):
+                self._switch(again, reverse_dsn)
+            else:
+                check_finished(self._sides)
+                self._note_end()
+                self._say("The move was finished before, so nothing is compared.")
+                if reverse_dsn:
+                    WayBack(self._sides).open_later(reverse_dsn)
+        finally:
+            if self._has_ended:
+                self._tidy()
+
+    def _switch(self, again: Collection[str], reverse_dsn: str | None) -> None:
+        self._verdict(STAY)
+        tables, way_back = self._sides.moving(), WayBack(self._sides)
+        way_back.close()  # of a switch that was interrupted
+        with way_back.opened(reverse_dsn) if reverse_dsn else nullcontext():
+            comparison = self._compare(tables, again)
+            sequences = self._sides.set_sequences(self._source, self._target)
+            if reverse_dsn:
+                way_back.keep_changes()
+            comparison.check_rest(tables)
+            self._end()
+            self._say(f"All {len(tables)} tables have equal digests, and {sequences} sequences are set.")
+        self._say("The application may switch to ShardForge now.")
+
+    def _note_end(self) -> None:
+        self._has_ended = True
+        self._verdict(GO)
+
+    def _tidy(self) -> None:
+        """Do what need not keep the application waiting."""
+        for slot in (comparison_slot(self._sides.slot), self._sides.slot):
+            self._source.drop_slot(slot)
+        self._source.rows(f"DROP PUBLICATION IF EXISTS {MOVE}, {INSERTS}")
+        self._sides.refresh_views(self._source, self._target)
+
+    def _compare(self, tables: dict[str, Table], again: Collection[str]) -> Comparison:
+        sides = self._sides
+        if not workspace.exists(self._target):
+            self._target.rows(workspace.CREATE)
+        comparison = Comparison(sides, Progress(sides, BRIEF_SECONDS))
+        if not comparison.has_slot:
+            self._say("No earlier comparison is kept, so all rows are read.")
+        if wrong := comparison.run(tables, at_rest=True):
+            published = sides.published()
+            followed = {name: wrong[name] for name in wrong if published[name] == {MOVE} and name not in again}
+            hint = "Stop all that writes to either side. If a table still differs, add --copy-again TABLE."
+            rows.refuse_differences(followed, hint)
+            comparison.check_rest(tables)  # the subscription would apply again what the copy has
+            for name in wrong:
+                self._say(f"Copying {name} again.")
+                rows.copy_again(self._source.connection, self._target.connection, tables[name])
+            left = tables if comparison.has_slot else {name: tables[name] for name in wrong}
+            rows.refuse_differences(comparison.run(left, at_rest=True), hint)
+        return comparison
+
+    def _end(self) -> None:
+        connection = self._target.connection
+        try:
+            with connection.transaction():
+                connection.execute(f"SET LOCAL lock_timeout = '{LOCK_SECONDS}s'".encode())
+                workspace.remove(connection)
+                connection.execute(unsubscription(MOVE).encode())
+                self._verdict(UNSURE)
+        except psycopg.errors.LockNotAvailable:
+            hint = "End it, and run --finish again. pg_stat_activity shows it."
+            raise QueryError("an open transaction in the cluster has locked a table", "55P03", hint=hint) from None
+        self._note_end()
+
+
+def check_finished(sides: Sides) -> None:
+    """Raises: 55000 unless the cluster is the side that has the application's data."""
+    if sides.target.subscribes(MOVE):
+        raise QueryError("the move is not finished", "55000", hint="Run --finish first.")
+    if not sides.there.keys() & sides.here.keys():
+        raise QueryError("no move of this database has begun", "55000", hint="Run the command without this option.")
+    if workspace.exists(sides.target) or sides.recall(RETURNED):
+        what = "the application has gone back" if sides.recall(RETURNED) else "the move was given up"
+        raise QueryError(what, "55000", hint="To move again, drop the database here and begin anew.")

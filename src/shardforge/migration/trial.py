@@ -1,0 +1,88 @@
+"""`--check` tries what a move will need. The definitions and some rows go into a node in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+import psycopg
+
+from shardforge.errors import QueryError
+from shardforge.migration import database, obstacles, roles, rows, schema
+from shardforge.migration.findings import Finding
+from shardforge.migration.selection import Selection
+from shardforge.migration.servers import Server, reason_of
+from shardforge.migration.tables import Table, tables_of
+from shardforge.migration.way_back import NEEDS
+from shardforge.sql.catalog.replication.moves import MOVE
+
+SAMPLE_ROWS: Final = 100
+
+
+class Trial:
+    """The findings of one check."""
+
+    def __init__(self, source: Server, left_out: Selection) -> None:
+        self._source, self._left_out = source, left_out
+        self._tables = left_out.others(tables_of(source))
+        self.found = [*obstacles.of_server(source), *obstacles.of_tables(source, self._tables, left_out)]
+        self.wanted = self.made = 0
+        """How many roles and objects the source has, and how many of them can be made."""
+
+    def try_definitions(self, scratch: Server, cluster: Server | None, pg_dump: Path | None, *, skips: bool) -> None:
+        """Make the database in an empty node. `skips`: what cannot be made does not block the move."""
+        source, name = self._source, self._source.connection.info.dbname
+        name = f"{name[:50]}_trial" if database.exists(scratch, name) else name
+        of_locale = database.create(source, scratch, name, anyhow=True)
+        with closing(database.connect(scratch, name)) as trial:
+            self.found += [*roles.notes(source, cluster or trial), *database.notes(source, trial)]
+            try:
+                wanted = schema.definitions(source, trial, pg_dump, self._left_out)
+            except QueryError as error:
+                self.found.append(Finding("the schema", f"{error.message}. {error.hint}".rstrip(". ")))
+                return
+            with trial.connection.transaction():
+                failures = schema.define(trial.connection, wanted)
+            self.wanted, self.made = len(wanted), len(wanted) - len(failures)
+            self.found += [one._replace(blocks=one.blocks and not skips) for one in of_locale + failures]
+            told, made = {one.what for one in self.found if one.blocks}, tables_of(trial)
+            tables = [table for name, table in self._tables.items() if name in made and f"table {name}" not in told]
+            self.found += self._try_rows(trial, tables)
+
+    def _try_rows(self, trial: Server, tables: Collection[Table]) -> Iterator[Finding]:
+        source = self._source
+        rows.drop_unproved_checks(trial.connection, [table.name for table in tables])
+        trial.rows("SET session_replication_role = replica")
+        always_converts = source.value("SHOW server_encoding") in ("UTF8", "LATIN1")
+        for table in tables:
+            try:
+                if not always_converts:
+                    converted = "count(convert_to(ROW(t.*)::text, 'UTF8'))"
+                    source.connection.execute(f"SELECT {converted} FROM ONLY {table.name} t".encode())
+                with trial.connection.transaction(force_rollback=True):
+                    rows.copy(source.connection, trial.connection, table, f"LIMIT {SAMPLE_ROWS}")
+            except psycopg.Error as error:
+                why = f"its rows cannot be copied: {reason_of(error)}"
+                if error.sqlstate in ("42883", "42P01", "42704"):
+                    why += ". A function that its checks or indexes call needs ALTER FUNCTION ... SET search_path"
+                yield Finding(f"table {table.name}", why)
+
+    def try_cluster(self, cluster: Server, name: str, *, data_only: bool) -> None:
+        """Try the cluster's connection to the source, and look at the database of that name if it is there."""
+        self.found += obstacles.of_cluster(self._source, cluster)
+        if database.exists(cluster, name):
+            with closing(database.connect(cluster, name)) as target:
+                if target.subscribes(MOVE):
+                    return
+                self.found += obstacles.of_database(target, self._tables, data_only=data_only)
+        self.found += obstacles.of_other_moves(self._source)
+
+    def try_way_back(self, dsn: str | None, *, needed: bool) -> None:
+        """Let the source connect to the cluster as a subscriber."""
+        if why := obstacles.subscription_refusal(self._source, dsn):
+            self.found.append(Finding("the way back", f"{why}. {NEEDS}", blocks=needed))
+        if self._source.value("SHOW max_logical_replication_workers") == "0":
+            why, remedy = "the source starts no subscribers", "ALTER SYSTEM SET max_logical_replication_workers = 4"
+            self.found.append(Finding("the way back", why, remedy, blocks=needed))

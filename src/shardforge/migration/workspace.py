@@ -1,0 +1,165 @@
+"""The schema in which a move keeps its state in the cluster, and the triggers that note changes there.
+
+A slot of the cluster would tell those changes only after a scan of all tables, which the switch must not wait for.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
+from typing import Final, NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.migration.rows import drop_unproved_checks, hash_of
+from shardforge.migration.servers import TEXT_FORMS, Connection, Server
+from shardforge.migration.tables import Table, relations_of, with_descendants
+from shardforge.sql.catalog.replication.moves import DROP_TRIGGERS, MOVE
+
+_TRIGGER: Final = f"() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER {' '.join(TEXT_FORMS)} AS"
+CREATE: Final = f"""
+    CREATE SCHEMA IF NOT EXISTS {MOVE};
+    CREATE TABLE IF NOT EXISTS {MOVE}.compared (snapshot text, proofs text);
+    CREATE TABLE IF NOT EXISTS {MOVE}.applied (relation oid, sign int, texts text[]);
+    CREATE TABLE IF NOT EXISTS {MOVE}.disturbed (relation oid);
+    CREATE TABLE IF NOT EXISTS {MOVE}.checks (of_domain bool, statements text)"""
+DROP: Final = f"DROP SCHEMA IF EXISTS {MOVE} CASCADE"
+_FUNCTIONS: Final = f"""
+    CREATE OR REPLACE FUNCTION {MOVE}.note_stranger{_TRIGGER} $$BEGIN
+        INSERT INTO {MOVE}.disturbed VALUES (TG_RELID);
+        RETURN NULL;
+    END$$;
+    CREATE OR REPLACE FUNCTION {MOVE}.note_rows{_TRIGGER} $$BEGIN
+        IF TG_OP <> 'INSERT' THEN
+            INSERT INTO {MOVE}.applied SELECT TG_RELID, -1, array_agg(ROW(r.*)::text) FROM old_rows r;
+        END IF;
+        IF TG_OP <> 'DELETE' THEN
+            INSERT INTO {MOVE}.applied SELECT TG_RELID, 1, array_agg(ROW(r.*)::text) FROM new_rows r;
+        END IF;
+        RETURN NULL;
+    END$$"""
+_WHEN: Final = "FOR EACH STATEMENT WHEN (pg_catalog.current_setting('application_name')"
+_NOTE_ROWS: Final = f"{_WHEN} = '{MOVE}') EXECUTE FUNCTION {MOVE}.note_rows()"
+_OF_ALL: Final = {
+    f"{MOVE}_stranger": "INSERT OR UPDATE OR DELETE OR TRUNCATE ON {}"
+    f" {_WHEN} <> '{MOVE}') EXECUTE FUNCTION {MOVE}.note_stranger()"
+}
+_OF_KEYLESS: Final = _OF_ALL | {
+    f"{MOVE}_insert": f"INSERT ON {{}} REFERENCING NEW TABLE new_rows {_NOTE_ROWS}",
+    f"{MOVE}_update": f"UPDATE ON {{}} REFERENCING OLD TABLE old_rows NEW TABLE new_rows {_NOTE_ROWS}",
+    f"{MOVE}_delete": f"DELETE ON {{}} REFERENCING OLD TABLE old_rows {_NOTE_ROWS}",
+}
+_FIELD: Final = re.compile(r'[(,]((?:"[^"]*+")++|[^,)]*+)')
+
+
+class Proof(NamedTuple):
+    """A table was equal at both sides."""
+
+    definitions: str
+    """A hash of its definitions and storages then."""
+    ahead: int
+    """For a table without a key: what the transactions behind the source's snapshot had added to its digest here."""
+
+
+def exists(target: Server) -> bool:
+    """Whether a move has begun, and was not finished. One that release 0.3.0 began has no such schema."""
+    return bool(target.rows("SELECT FROM pg_namespace WHERE nspname = %s", [MOVE]))
+
+
+def remove(connection: Connection) -> None:
+    """End a move, in the connection's open transaction. Raises: 55000 after a write since the last comparison."""
+    connection.execute(DROP_TRIGGERS)  # it waits for the writers
+    if disturbed(connection):
+        raise QueryError("somebody writes to the tables here", "55000", hint="Stop that, and run --finish again.")
+    restore_checks(connection, of_domains=True)
+    connection.execute(DROP)
+
+
+# ---- constraints -------------------------------------------------------------------------------------
+
+
+def postpone_checks(connection: Connection, tables: Collection[str]) -> None:
+    """Take the constraints that are NOT VALID out of the way of a copy."""
+    with connection.transaction():
+        for check in drop_unproved_checks(connection, tables):
+            connection.execute(f"INSERT INTO {MOVE}.checks VALUES (%s, %s)", check)
+
+
+def restore_checks(connection: Connection, *, of_domains: bool) -> None:
+    """Add them again. Those of domains wait for the switch, because an update here assigns all columns of its row."""
+    with connection.transaction():
+        taken = f"DELETE FROM {MOVE}.checks WHERE %s OR NOT of_domain RETURNING statements"
+        for (statements,) in connection.execute(taken, [of_domains]).fetchall():
+            connection.execute(statements.encode())
+
+
+# ---- changes -----------------------------------------------------------------------------------------
+
+
+def watch(target: Server, tables: Mapping[str, Table]) -> None:
+    """Give these tables of the source their triggers here. One that has lacked any counts as disturbed."""
+    present: dict[int, set[str]] = defaultdict(set)
+    for oid, name in target.rows("SELECT tgrelid, tgname FROM pg_trigger WHERE tgenabled = 'A'"):
+        present[oid].add(name)
+    here, upwards = relations_of(target, "relkind IN ('r', 'p')"), "SELECT inhrelid, inhparent FROM pg_inherits"
+    # A statement fires only the triggers of the table that it names, which may be an ancestor.
+    watched = with_descendants((here[name] for name in tables), target.rows(upwards))
+    work = []
+    for name, oid in here.items():
+        wanted = _OF_KEYLESS if name in tables and tables[name].key is None else _OF_ALL
+        if oid in watched and wanted.keys() - present[oid]:
+            made = "".join(
+                f"CREATE OR REPLACE TRIGGER {trigger} AFTER {text.format(name)};"
+                f" ALTER TABLE ONLY {name} ENABLE ALWAYS TRIGGER {trigger}; "
+                for trigger, text in wanted.items()
+            )
+            work.append(f"{made}INSERT INTO {MOVE}.disturbed VALUES ({oid})")
+    for statements in [_FUNCTIONS, *work] if work else ():  # one lock at a time cannot deadlock with the applier
+        target.rows(statements)
+
+
+def unwatch(target: Server, tables: Collection[str]) -> None:
+    """Drop the triggers of tables that are to be copied, which would keep all their rows."""
+    watched = relations_of(target, f"c.oid IN (SELECT tgrelid FROM pg_trigger WHERE tgname ~ '^{MOVE}')")
+    for name in watched.keys() & tables:
+        target.rows("; ".join(f"DROP TRIGGER IF EXISTS {trigger} ON {name}" for trigger in _OF_KEYLESS))
+
+
+def disturbed(connection: Connection) -> set[int]:
+    """The tables that somebody else than the subscription may have written to since the last comparison."""
+    oids = [oid for (oid,) in connection.execute(f"SELECT DISTINCT relation FROM {MOVE}.disturbed")]
+    return with_descendants(oids, connection.execute("SELECT inhparent, inhrelid FROM pg_inherits").fetchall())
+
+
+def growth(connection: Connection, tables: Mapping[str, Table], here: Mapping[str, Table]) -> Counter[int]:
+    """What the subscription has added to the digests of tables without a key, by their oids here."""
+    columns = {here[name].oid: ([one.name for one in here[name].columns], tables[name].written) for name in tables}
+    found: Counter[int] = Counter()
+    with connection.cursor().copy(f"COPY (SELECT relation, sign, unnest(texts) FROM {MOVE}.applied) TO STDOUT") as copy:
+        copy.set_types(["oid", "int4", "text"])
+        for oid, sign, text in copy.rows():
+            if oid in columns:
+                names, compared = columns[oid]
+                found[oid] += sign * hash_of(compared, dict(zip(names, _fields(text), strict=False)))
+    return found
+
+
+def _fields(record: str) -> list[str | None]:
+    found = _FIELD.findall(record)
+    return [one[1:-1].replace('""', '"').replace("\\\\", "\\") if one[:1] == '"' else one or None for one in found]
+
+
+# ---- proofs ------------------------------------------------------------------------------------------
+
+
+def proofs(connection: Connection) -> tuple[str, dict[str, Proof]]:
+    """The source's snapshot at the last comparison, and the tables that were equal then."""
+    snapshot, text = connection.execute(f"SELECT snapshot, proofs FROM {MOVE}.compared").fetchone() or ("", "{}")
+    return snapshot, {name: Proof(*proof) for name, proof in json.loads(text).items()}
+
+
+def store_proofs(connection: Connection, snapshot: str, found: Mapping[str, Proof]) -> None:
+    """Replace the proofs, and forget the changes that the connection's snapshot sees."""
+    connection.execute(f"DELETE FROM {MOVE}.compared; DELETE FROM {MOVE}.applied; DELETE FROM {MOVE}.disturbed")
+    connection.execute(f"INSERT INTO {MOVE}.compared VALUES (%s, %s)", [snapshot, json.dumps(found)])
