@@ -287,3 +287,17 @@ def _record_operator(compare: Callable[[Any, Any], Any]) -> Callable[[Any, Any],
 for _suffix, _operator in _NATIVE.items():
     implements(f"record_{_suffix}")(_record_operator(_operator))
 implements("btrecordcmp")(_record_operator(three_way))
+
+
+@implements("record_larger")
+def record_larger(a: Sequence[Any], b: Sequence[Any]) -> Sequence[Any]:
+    """The greater record; the second when equal. Raises: 42804 if their types differ."""
+    left, right = _record_keys(a, b)
+    return a if left > right else b
+
+
+@implements("record_smaller")
+def record_smaller(a: Sequence[Any], b: Sequence[Any]) -> Sequence[Any]:
+    """The lesser record; the second when equal. Raises: 42804 if their types differ."""
+    left, right = _record_keys(a, b)
+    return a if left < right else b

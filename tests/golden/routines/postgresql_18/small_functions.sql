@@ -78,6 +78,8 @@ insert into p values ('(1,)', 'b'), ('(2,a)', 'ab'), (null, null), ('(,a)', '')
 ---
 select min(v), max(v), min(d), max(d), max(p), min(row(d, 1)), pg_typeof(min(v)) from p
 ---
+select min(r) from (values (row(1)), (row('a'::text))) v (r)
+---
 create index on p (v)
 ---
 set enable_seqscan = off

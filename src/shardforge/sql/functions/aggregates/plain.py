@@ -24,7 +24,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions import bits
-from shardforge.sql.functions.comparison import nan_larger, nan_smaller
+from shardforge.sql.functions.comparison import nan_larger, nan_smaller, record_larger, record_smaller
 from shardforge.sql.functions.contrib.vector import vector_function
 from shardforge.sql.functions.numbers import money
 from shardforge.sql.functions.numbers.integers import out_of_range
@@ -234,6 +234,8 @@ def _extreme(
     oid = arg_types[0]
     if oid in (oids.FLOAT4, oids.FLOAT8, oids.NUMERIC):
         return _folded(nan_aware)
+    if oid == oids.RECORD:
+        return _folded(record_larger if better is operator.gt else record_smaller)
     key = sort_key(oid)
     if key is None:
         plain = _folded(lambda state, value: value if better(value, state) else state)
