@@ -116,11 +116,11 @@ def with_common_values(found: ColumnStatistics, shares: Sequence[tuple[Any, floa
 
 
 def with_bounds(found: ColumnStatistics, bounds: Sequence[Any]) -> ColumnStatistics:
-    """The statistics with the histogram of another server, which may have ordered the values otherwise."""
+    """The statistics with the histogram of another server. Its order stays, because the planner sorts the bounds."""
     if not _has_histogram(found.type_oid):
         return found
     key, stored = _key_encoder(found.type_oid), value_codec(found.type_oid).encode
-    kept = sorted(((value,) for value in each(bounds) if _is_short(stored((value,)))), key=key)
+    kept = [(value,) for value in each(bounds) if _is_short(stored((value,)))]
     return replace(found, histogram_keys=tuple(map(key, kept)), histogram_values=tuple(map(stored, kept)))
 
 
