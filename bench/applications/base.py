@@ -73,7 +73,7 @@ class Application(ABC):
 
     @abstractmethod
     def configure(self, database_port: int) -> None:
-        """Write the settings, with telemetry off."""
+        """Write the settings, with telemetry off. A later call points the application at another server."""
 
     @abstractmethod
     def migrate(self) -> None:
@@ -90,6 +90,10 @@ class Application(ABC):
     @abstractmethod
     def round(self, n: int) -> None:
         """Send the requests of one round."""
+
+    @abstractmethod
+    def lists(self) -> None:
+        """Read sorted lists, which change only when a round writes."""
 
     @staticmethod
     @abstractmethod

@@ -153,6 +153,9 @@ class Dagster(Application):
             self.load(f"{side}-{n}")
         self.launch("publish")
         self.launch("daemon")
+        self.lists()
+
+    def lists(self) -> None:
         for page in PAGES:
             self.graphql(page)
 

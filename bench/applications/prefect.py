@@ -150,6 +150,12 @@ class Prefect(Application):
         ):
             self.ask(path, body)
 
+    def lists(self) -> None:
+        for kind in ("flows", "deployments"):
+            for order in ("NAME_ASC", "NAME_DESC"):
+                self.ask(f"/{kind}/filter", {"sort": order})
+        self.ask("/block_types/filter", {})
+
     @staticmethod
     def comparable(answer: Answer) -> Answer:
         path, body = answer.url.partition("/api")[2], masked(answer.body, DURATIONS)

@@ -132,6 +132,11 @@ class Synapse(Application):
             room = self.by(user, "/createRoom", {"name": f"room {n}", "invite": [guest["user_id"]]})["room_id"]
             self.by(guest, f"/join/{room}", {})
 
+    def lists(self) -> None:
+        self.by(self.users[1], "/publicRooms")
+        for room in self.rooms:
+            self.by(self.users[1], f"/rooms/{room}/messages?dir=f&limit=100&from=t0-0")
+
     @staticmethod
     def comparable(answer: Answer) -> Answer:
         body = masked(answer.body, VARYING)

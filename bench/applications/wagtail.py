@@ -83,8 +83,7 @@ LOGGING = {
     "root": {"handlers": ["out"], "level": "ERROR"},
 }
 DATABASES["default"] = dict(
-    ENGINE="django.db.backends.postgresql", NAME="app", USER="shardforge", HOST="127.0.0.1", PORT=@PORT,
-    CONN_MAX_AGE=None,
+    ENGINE="django.db.backends.postgresql", NAME="app", USER="shardforge", HOST="127.0.0.1", CONN_MAX_AGE=None,
 )
 """,
 }
@@ -109,13 +108,19 @@ class Wagtail(Application):
 
     pins = ("wagtail==8.1.1", "django==5.2.20", "psycopg[binary]==3.3.11", "gunicorn==27.0.1")
     rounds = 4
-    environment = {"DJANGO_SETTINGS_MODULE": "web.settings.dev", "PYTHONPATH": "."}
 
     def configure(self, database_port: int) -> None:
+        self.environment = {
+            "DJANGO_SETTINGS_MODULE": "web.settings.dev",
+            "PYTHONPATH": ".",
+            "PGPORT": str(database_port),
+        }
+        if (self.home / "web").exists():
+            return
         self.run("wagtail", "start", "web", ".")
         for name, text in ADDED.items():
             with (self.home / name).open("a", encoding="utf-8") as file:
-                file.write(text.replace("@PORT", str(database_port)))
+                file.write(text)
         self.run("django-admin", "makemigrations", "home", "--skip-checks")
 
     def migrate(self) -> None:
@@ -145,6 +150,12 @@ class Wagtail(Application):
             )
         for page in PAGES:
             self.ask(page)
+
+    def lists(self) -> None:
+        for offset in range(0, 120, 20):
+            self.ask(f"/api/pages/?order=title,id&limit=20&offset={offset}")
+        for page in ("users/", "groups/", "pages/4/?ordering=title", "tag-autocomplete/?term=s"):
+            self.ask(f"/admin/{page}")
 
     @staticmethod
     def comparable(answer: Answer) -> Answer:
