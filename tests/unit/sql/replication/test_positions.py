@@ -109,11 +109,27 @@ async def test_restart_lsn_is_not_above_a_row_that_is_still_to_be_confirmed(monk
         assert await sent(both.port, client) == [second]
 
 
-async def test_a_keepalive_amid_a_transaction_does_not_name_unconfirmed_ones(monkeypatch):
-    async def forever(*_):
-        await asyncio.Event().wait()
-        yield
+async def forever(*_):
+    await asyncio.Event().wait()
+    yield
 
+
+async def test_a_keepalive_before_the_first_transaction_does_not_name_those_that_were_passed_over(monkeypatch):
+    async with pair() as both:
+        client = await both.connect()
+        await client.execute("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")
+        created = await client.fetchval("SELECT lsn FROM pg_create_logical_replication_slot('s', 'pgoutput')")
+        await client.execute("INSERT INTO t VALUES (1)")
+        monkeypatch.setattr(decoder.Decoder, "messages", forever)
+        with await replicating(both.port) as consumer:
+            await consumer.rows(start(await client.fetchval("SELECT pg_current_wal_lsn()")))
+            messages = []
+            while not messages:
+                messages = await consumer.receive(1)
+            assert pgoutput.read_keepalive(messages[0])[0] == created
+
+
+async def test_a_keepalive_amid_a_transaction_does_not_name_unconfirmed_ones(monkeypatch):
     async with pair() as both:
         client = await both.connect()
         await client.execute("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")

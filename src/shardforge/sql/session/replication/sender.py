@@ -44,8 +44,8 @@ class Sender:
         self._state = session.sending[slot.name]
         self._state.streams, self._state.sent, self._state.heard_us = True, decoder.sent, self._clock.wall_us()
         self._state.flushed = 0
-        self._is_inside = False
-        """Whether a transaction has been written in part."""
+        self._is_between = False
+        """Whether a whole transaction was written last, or nothing is left to be written."""
         self._heard_ns = self._stored_ns = self._clock.monotonic_ns()
         self._timeout_seconds = milliseconds(session.settings.show("wal_sender_timeout")) / 1000 or math.inf
         """A consumer that says nothing for so long has gone."""
@@ -82,9 +82,11 @@ class Sender:
                         await self._store()  # restart_lsn is below a position before the consumer has that
                     async with self._writing:
                         # No keepalive can come before the batch any more.
-                        self._state.sent, self._is_inside = decoder.sent, decoder.is_inside
+                        self._state.sent = decoder.sent
+                        if batch:
+                            self._is_between = not decoder.is_inside
                         await write(batch)
-            self._state.sent = decoder.sent
+            self._state.sent, self._is_between = decoder.sent, True
             await decoder.wait(KEEPALIVE_SECONDS / 2)
 
     async def _attend(self, write: Write) -> None:
@@ -95,7 +97,8 @@ class Sender:
                 silent = self._silence_seconds > self._timeout_seconds / 2
                 # pgjdbc confirms a keepalive by itself if the last message lies before what its user has confirmed.
                 # A row may well do so while earlier transactions still wait in the user's queue.
-                position = self._slot.confirmed if self._is_inside else self._state.sent
+                # psycopg2 confirms one before the first message, and dlt starts behind rows that it has yet to store.
+                position = self._state.sent if self._is_between else self._slot.confirmed
                 await write([pgoutput.keepalive(position, now_us, answer=silent)])
             pause = self._timeout_seconds / 8  # a consumer is asked in good time, however short its timeout is
             await self._clock.sleep(min(ANSWER_SECONDS, pause))
