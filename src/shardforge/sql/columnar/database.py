@@ -245,8 +245,8 @@ def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cu
     return database
 
 
-def _sort_keys(texts: pa.ChunkedArray, orders: pa.ChunkedArray) -> pa.Array:
-    """DuckDB calls this for a few thousand texts at a time, which all have one order."""
+def _sort_keys(texts: Any, orders: Any) -> Any:
+    """DuckDB calls this for Arrow columns of texts that have one order. It evaluates the annotations."""
     from shardforge.sql.types.collation.columns import column_keys
 
     return column_keys(texts.combine_chunks(), orders[0].as_py() if len(orders) else WEIGHTS)

@@ -56,7 +56,18 @@ def has_effects(values: Any) -> bool:
     return any(call.volatile == "v" and (call.proc >= FIRST_USER_OID or call.name not in _HARMLESS) for call in calls)
 
 
-_CONSTANT: Final = (tree.Const, tree.Param, tree.Call, tree.BoolOp, tree.Relabel, tree.IoCast, tree.NullTest, MayHold)
+_CONSTANT: Final = (
+    tree.Const,
+    tree.Param,
+    tree.Call,
+    tree.BoolOp,
+    tree.Relabel,
+    tree.IoCast,
+    tree.NullTest,
+    tree.CollationKey,
+    tree.CollatedCall,
+    MayHold,
+)
 
 
 def _is_constant(part: Expression) -> bool:

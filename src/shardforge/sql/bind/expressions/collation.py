@@ -175,9 +175,9 @@ class _Ordering:
         """The one order by which some of the values are picked. Raises: 0A000."""
         is_row = key_type(values[0].type) in (oids.RECORD, oids.RECORD_ARRAY)
         orders = set(self._texts.field_orders(values)) if is_row else set()
-        if len(orders) > 1 and self._texts.default:
+        if len(orders) > 1:
             raise unsupported("picking among rows whose fields have different collations", hint="Use ORDER BY.")
-        return max(orders) if orders else self._texts.order(values)
+        return orders.pop() if orders else self._texts.order(values)
 
     def _aggregate(self, call: tree.AggregateCall) -> Change | None:
         if call.name in ("min", "max") and call.proc < FIRST_USER_OID:

@@ -70,6 +70,10 @@ def change_of(node: Any, locale_of: Locale, new_column: Callable[[], ColumnId]) 
             locale = locale_of((left, array))
             if locale is not None:
                 return partial(_list_by_keys, locale=locale)
+        case tree.ScalarArrayOp(proc=proc, left=left, array=array) if locale_of((left, array)) is not None:
+            row = pgdata.proc_by_oid(proc)
+            if row is not None and ("like" in row.prosrc or "regex" in row.prosrc):
+                raise _unsupported("matching ANY or ALL")
         case tree.DistinctTest(proc=proc, left=left, right=right) if proc in _OF_KEYS:
             locale = locale_of((left, right))
             if locale is not None:

@@ -76,10 +76,10 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         new = build.replace_column(new, column.new)
         _check_default(ddl, column.new)
     check_not_member(ddl, table, new.columns)
-    new = with_text_order(ddl, table, _rebound(ddl, table, new))
+    written = {i: column for i, column in columns.items() if not column.kept}
+    new = with_text_order(ddl, table, _rebound(ddl, table, new, rewritten=bool(written)))
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
     keys = _foreign_keys(ddl, new, {i: column.kept for i, column in columns.items()})
-    written = {i: column for i, column in columns.items() if not column.kept}
     if not written:
         await ddl.lock_exclusively(table)
         new = replace(new, version=new.version + 1)
@@ -228,8 +228,8 @@ def _check_default(ddl: Ddl, column: Column) -> None:
         ) from None
 
 
-def _rebound(ddl: Ddl, old: Table, new: Table) -> Table:
-    """The new table's checks and indexes, bound over the new types."""
+def _rebound(ddl: Ddl, old: Table, new: Table, *, rewritten: bool) -> Table:
+    """The new table's checks and indexes, bound over the new types. `rewritten`: all keys will be made anew."""
     types = {column.id: column.type_oid for column in new.columns}
 
     def text(stored: str) -> str:
@@ -260,10 +260,7 @@ def _rebound(ddl: Ddl, old: Table, new: Table) -> Table:
         shown = before.collation or collation_below(old, before)
         if before.collation and shown == (collation_below(new, after) or "default"):
             after = replace(after, collation="")
-        # Only a change that rewrites the table changes the order that the column asks for.
-        wanted = with_order(ddl, new, after, index.method)
-        former = with_order(ddl, old, before, index.method)
-        return after if (wanted.order, wanted.sort_keys) == (former.order, former.sort_keys) else wanted
+        return with_order(ddl, new, after, index.method) if rewritten and index.name else after
 
     return replace(
         new,

@@ -37,7 +37,7 @@ from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_indexes
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
-from shardforge.sql.ddl.tables.text_orders import with_text_order
+from shardforge.sql.ddl.tables.text_orders import first_text_order, with_text_order
 from shardforge.sql.ddl.tables.typed_tables import table_type
 from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.types.registry import type_by_oid
@@ -159,7 +159,7 @@ async def _build(
         type_oid=row_type,
         array_type_oid=row_type + 1,
         storage_id=oid,
-        text_order=ddl.catalog.database.text_order or None,
+        text_order=first_text_order(ddl, (column.collation for column in definition.columns)),
         options=kept(options),
         temporary_session=schema.temporary_session,
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
@@ -30,6 +32,12 @@ def with_order(ddl: Ddl, table: Table, part: IndexColumn, method: str = "btree")
 def renewed(ddl: Ddl, table: Table, index: Index) -> tuple[IndexColumn, ...]:
     """The columns of an index that is written anew."""
     return tuple(with_order(ddl, table, part, index.method) for part in index.columns) if index.name else index.columns
+
+
+def first_text_order(ddl: Ddl, collations: Iterable[str]) -> str | None:
+    """The `text_order` of a new table whose columns have these collations."""
+    default = ddl.catalog.database.text_order
+    return default if default or (any(map(order_of, collations)) and ddl.records_orders) else None
 
 
 def with_text_order(ddl: Ddl, before: Table, after: Table) -> Table:

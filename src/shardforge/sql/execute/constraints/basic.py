@@ -55,7 +55,7 @@ def unique_violation(change: TableChange, writer: RowWriter, index: Index, row: 
     table = change.table
     if index.primary:
         values: Sequence[Any] = [row[writer.position[p.column_id]] for p in index.columns]
-        types = [oid for oid, _, _ in writer.primary.columns]
+        types = [column_of(table, p.column_id).type_oid for p in index.columns]
     else:
         found = next(w for w in writer.indexes if w.index.id == index.id)
         values, types = found.values(row, ctx), found.types

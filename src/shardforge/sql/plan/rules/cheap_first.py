@@ -51,7 +51,9 @@ def _cost(condition: tree.Expression, catalog: CatalogSnapshot) -> float:
                 constants.add(id(node))
             case tree.Call(volatile="i", args=args) if constants.issuperset(map(id, args)):
                 constants.add(id(node))
-            case tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg) | tree.Relabel(arg=arg) if id(arg) in constants:
+            case (
+                tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg) | tree.Relabel(arg=arg) | tree.CollationKey(arg=arg)
+            ) if id(arg) in constants:
                 constants.add(id(node))
             case _:
                 cost += _own_cost(node, catalog)
@@ -79,6 +81,7 @@ def _own_cost(node: Any, catalog: CatalogSnapshot) -> float:
             return len(left)
         case (
             tree.DistinctTest()
+            | tree.CollatedCall()
             | tree.NullIf()
             | tree.MinMax()
             | tree.LengthCoercion()
