@@ -2,6 +2,7 @@
 
     python -m tests.plans.compare --count 50000
     python -m tests.plans.compare --first 1234 --count 1
+    python -m tests.plans.compare --locale en_US.UTF-8
 
 A seed names one text, which is sent with three sets of values: these are three queries, and they may share a plan.
 Each runs on PostgreSQL, on ShardForge, and on ShardForge with all rules and paths switched off. Some also run with a
@@ -23,6 +24,8 @@ from itertools import groupby
 from typing import NamedTuple
 
 import psycopg
+from psycopg import sql
+from psycopg.conninfo import make_conninfo
 from psycopg.pq import DiagnosticField
 
 from bench.servers import beside_postgres, postgres_folder
@@ -218,16 +221,27 @@ def compare(postgres_dsn: str, shardforge_dsn: str, seeds: Iterable[int], explai
         return comparison
 
 
+def database_with(locale: str, dsn: str) -> str:
+    """Make a database with a locale at a server; its connection string."""
+    with psycopg.connect(dsn, autocommit=True) as connection:
+        connection.execute(sql.SQL("CREATE DATABASE collated TEMPLATE template0 LOCALE {}").format(locale))
+    return make_conninfo(dsn, dbname="collated")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--count", type=int, default=50_000, help="how many queries")
+    parser.add_argument("--locale", help="that of both databases")
     arguments = parser.parse_args()
     if postgres_folder() is None:
         parser.error("PostgreSQL's server programs are not installed")
     seeds = range(arguments.first, arguments.first - arguments.count // -QUERIES_PER_SEED)
     with beside_postgres() as (postgres, shardforge):
-        done = compare(postgres.dsn, shardforge.dsn, seeds, explain_every=2)
+        theirs, ours = (
+            database_with(arguments.locale, s.dsn) if arguments.locale else s.dsn for s in (postgres, shardforge)
+        )
+        done = compare(theirs, ours, seeds, explain_every=2)
     counts = done.counts
     print(f"-- {counts.pop('queries')} queries, {counts['differences']} differences")
     print("\n".join(f"--   {name}: {count}" for name, count in sorted(counts.items())))

@@ -21,6 +21,8 @@ from shardforge.sql.bulk.terms import TermMaker
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Sharding, Table
 from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.orders import recorded
+from shardforge.sql.types.collation.weights import WEIGHTS
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rows.rowblocks import BlockReader
@@ -35,16 +37,16 @@ def index(number: int, *columns: IndexColumn, unique: bool = False, primary: boo
     return Index(TableId(100 + number), f"i{number}", number, columns, unique=unique, primary=primary)
 
 
-def table_of(sharding: Sharding) -> Table:
+def table_of(sharding: Sharding, order: str = "") -> Table:
     columns = tuple(Column(number, f"c{number}", oid) for number, oid in enumerate(TYPES, 1))
     indexes = (
-        index(1, IndexColumn(1), IndexColumn(2), unique=True, primary=True),
+        index(1, IndexColumn(1), IndexColumn(2, order=order), unique=True, primary=True),
         index(120, IndexColumn(3), unique=True),
-        index(121, IndexColumn(4, descending=True), IndexColumn(3, descending=True)),
-        index(122, IndexColumn(5, nulls_first=True), IndexColumn(1)),
+        index(121, IndexColumn(4, descending=True, order=order), IndexColumn(3, descending=True)),
+        index(122, IndexColumn(5, nulls_first=True), IndexColumn(1), IndexColumn(2, order=order)),
         index(123, IndexColumn(6), IndexColumn(7), IndexColumn(2), unique=True),
         index(124, IndexColumn(8), IndexColumn(9)),
-        replace(index(125, IndexColumn(4), unique=True), nulls_not_distinct=True),
+        replace(index(125, IndexColumn(4, order=order), unique=True), nulls_not_distinct=True),
     )
     layout = tuple((column.id, column.type_oid) for column in columns)
     return Table(TableId(77), "t", 2200, columns, indexes, sharding, (layout,), storage_id=4711)
@@ -52,8 +54,9 @@ def table_of(sharding: Sharding) -> Table:
 
 @pytest.mark.parametrize("nulls", [0.0, 0.3])
 @pytest.mark.parametrize("kind", ["range", "hash", "colocated"])
-def test_keys_of_whole_columns(kind: str, nulls: float) -> None:
-    table = table_of(Sharding(kind, (1,) if kind == "colocated" else ()))
+@pytest.mark.parametrize("order", ["", WEIGHTS, "de"])
+def test_keys_of_whole_columns(kind: str, nulls: float, order: str) -> None:
+    table = table_of(Sharding(kind, (1,) if kind == "colocated" else ()), recorded(order))
     writer = RowWriter(table)
     rows = rows_of([oids.TEXT if t == oids.BPCHAR else t for t in TYPES], 60, 5, nulls)
     rows = [row for row in rows if None not in row[:2]]

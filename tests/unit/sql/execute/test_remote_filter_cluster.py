@@ -122,6 +122,12 @@ def test_only_rows_that_pass_are_sent(connection: Connection, sent: Sent) -> Non
     assert sent.rows == ROWS, "a regular expression is not on the list"
 
 
+def test_a_remote_shard_compares_texts_in_the_order_of_their_collation(far: str, sent: Sent) -> None:
+    with psycopg.connect(far) as connection:
+        found = connection.execute("SELECT count(*) FROM t WHERE s COLLATE \"en_US\" < 'Y' AND a = 7").fetchone()
+    assert (found, sent.rows) == ((10,), 10)
+
+
 def test_own_writes_are_seen(connection: Connection, sent: Sent) -> None:
     connection.execute("DELETE FROM t WHERE id = 7")
     connection.execute("UPDATE t SET a = 7 WHERE id = 8")
