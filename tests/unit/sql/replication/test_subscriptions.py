@@ -8,6 +8,7 @@ import re
 import asyncpg
 import pytest
 
+from shardforge.sql.session.subscriptions.targets import Target
 from tests.unit.sql.replication.mirrors import eventually, mirror, rows
 
 
@@ -102,3 +103,36 @@ async def test_a_subscription_that_cannot_work_leaves_nothing(statement, sqlstat
         assert caught.value.sqlstate == sqlstate
         await both.copy.execute("ROLLBACK")
         assert await rows(both.copy, "pg_subscription") + await rows(both.copy, "pg_replication_slots") == []
+
+
+@pytest.mark.parametrize(
+    "index",
+    [
+        "UNIQUE INDEX ON t (n)",
+        "INDEX ON t (n, word)",
+        "UNIQUE INDEX ON t (lower(word))",
+        "INDEX ON t (word) WHERE on_",
+    ],
+)
+async def test_a_row_that_is_named_by_all_its_values_is_found_by_any_index(index, monkeypatch):
+    statements, run = {}, Target._execute
+
+    async def noted(target, text, given):
+        statements[text] = given
+        return await run(target, text, given)
+
+    async with mirror() as both:
+        await both.at_both(f"CREATE TABLE t (word text NOT NULL, n int, on_ bool, body json); CREATE {index}")
+        await both.source.execute("ALTER TABLE t REPLICA IDENTITY FULL")
+        await both.source.execute("INSERT INTO t SELECT 'W' || g, nullif(g, 1), g < 900 FROM generate_series(1, 999) g")
+        await both.subscribe()
+        await both.copy.execute("ANALYZE t")
+        with monkeypatch.context() as patched:
+            patched.setattr(Target, "_execute", noted)
+            await both.source.execute("UPDATE t SET body = '1' WHERE word IN ('W1', 'W2'); DELETE FROM t WHERE n = 3")
+            await both.caught_up()
+        assert len(statements) >= 2
+        for text, parameters in statements.items():
+            assert "Seq Scan" not in str(await both.copy.fetch(f"EXPLAIN {text}", *parameters)), text
+        await both.source.execute("UPDATE t SET word = word || 'x', on_ = NOT on_ WHERE n IN (4, 950)")
+        await both.same("t")

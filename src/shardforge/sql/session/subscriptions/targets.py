@@ -133,7 +133,7 @@ class Target:
         deletes, updates, inserts = self._deletes, self._updates, self._inserts
         self._deletes, self._updates, self._inserts = {}, {}, {}
         if deletes:
-            await self._delete(self._columns_at(self._keys), list(deletes))
+            await self._delete(list(deletes))
         alike: dict[tuple[int, ...], list[Key]] = defaultdict(list)
         others = tuple([place for place in self._written if place not in self._keys])
         for key, row in updates.items():
@@ -141,7 +141,7 @@ class Target:
             alike[places].append((*key, *[row[place] for place in places]))
         for places, rows in alike.items():
             if places:
-                await self._update(self._columns_at(self._keys), places, rows)
+                await self._update(places, rows)
         if inserts:
             await self._insert(inserts.values())
 
@@ -153,10 +153,14 @@ class Target:
             return
         if (found := await self._search(old, new)) is None:
             self.missed += 1
-        elif kind == DELETE or new is None:
-            await self._delete(found.columns, [tuple(found.key)], found.conditions)
-        elif places := [place for place in self._written if new[place] is not UNCHANGED]:
-            await self._update(found.columns, places, [(*found.key, *[new[at] for at in places])], found.conditions)
+            return
+        sent = {} if new is None else {place: new[place] for place in self._written if new[place] is not UNCHANGED}
+        casts, count = _parameters([*found.columns, *self._columns_at(list(sent))]), len(found.key)
+        same = " AND ".join(self._same(casts[:count]) + found.conditions)
+        action = f"DELETE FROM {self.name}" if kind == DELETE else f"UPDATE {self.name} SET {_assigned(casts[count:])}"
+        if sent or kind == DELETE:
+            _, changed = await self._execute(f"{action} WHERE {same}", [*found.key, *sent.values()])
+            self.missed += not changed
 
     # ---- statements ------------------------------------------------------------------------------
 
@@ -195,39 +199,36 @@ class Target:
         """The texts of a row's terms; None if the index lacks the row."""
         if not lookup.is_computed:
             return [old[term.place] for term in lookup.terms if term.place is not None]
-        row = ", ".join(f"{cast} AS {name}" for name, cast in _casts(self._columns))
+        row = ", ".join(f"{cast} AS {name}" for name, cast in _parameters(self._columns))
         terms = ", ".join(f"{term.text}::text" for term in lookup.terms)
-        text = f"SELECT {terms} FROM (SELECT {row} FROM {_arrays(len(old))}) t WHERE {lookup.predicate or 'true'}"
-        rows, _ = await self._run(text, [old])
+        text = f"SELECT {terms} FROM (SELECT {row}) t WHERE {lookup.predicate or 'true'}"
+        rows, _ = await self._execute(text, old)
         return rows[0] if rows else None
 
     async def _place_of(self, old: Values, indexes: Sequence[Lookup]) -> _Search | None:
         columns, key, conditions = await self._narrowed(old, indexes)
-        casts = _casts([*columns, *self._columns_at(self._written)])
+        casts = _parameters([*columns, *self._columns_at(self._written)])
         same = self._same(casts[: len(key)]) + conditions
         # Texts are compared, as some types have no equality.
         same += [f"t.{name}::text IS NOT DISTINCT FROM {cast}::text" for name, cast in casts[len(key) :]]
-        text = (
-            f"SELECT t.tableoid::text, t.ctid::text FROM {self.name} t, {_arrays(len(casts))}"
-            f" WHERE {' AND '.join(same) or 'true'} LIMIT 1"
-        )
-        rows, _ = await self._run(text, [[*key, *[old[place] for place in self._written]]])
+        text = f"SELECT tableoid::text, ctid::text FROM {self.name} t WHERE {' AND '.join(same) or 'true'} LIMIT 1"
+        rows, _ = await self._execute(text, [*key, *[old[place] for place in self._written]])
         return _Search([*columns, *_PLACE], [*key, *rows[0]], conditions) if rows else None
 
-    async def _delete(self, by: Sequence[Column], keys: list[Key], conditions: Sequence[str] = ()) -> None:
-        same = " AND ".join([*self._same(_casts(by)), *conditions])
-        _, count = await self._run(f"DELETE FROM {self.name} t USING {_arrays(len(by))} WHERE {same}", keys)
+    def _joined(self, count: int) -> str:
+        """The end of a statement over arrays, the first of which have the keys."""
+        same = " AND ".join(f"t.{one}" for one in self._same(_casts(self._columns_at(self._keys))))
+        return f"{_arrays(count)} WHERE {same}"
+
+    async def _delete(self, keys: list[Key]) -> None:
+        count = await self._run(f"DELETE FROM {self.name} t USING {self._joined(len(self._keys))}", keys)
         self.missed += max(len(keys) - count, 0)
 
-    async def _update(
-        self, by: Sequence[Column], places: Sequence[int], rows: list[Key], conditions: Sequence[str] = ()
-    ) -> None:
+    async def _update(self, places: Sequence[int], rows: list[Key]) -> None:
         """Each row has its key, and then the values of some columns."""
-        casts = _casts([*by, *self._columns_at(places)])
-        same = " AND ".join([*self._same(casts[: len(by)]), *conditions])
-        assigned = ", ".join(f"{name} = {cast}" for name, cast in casts[len(by) :])
-        _, count = await self._run(f"UPDATE {self.name} t SET {assigned} FROM {_arrays(len(casts))} WHERE {same}", rows)
-        self.missed += max(len(rows) - count, 0)
+        casts = _casts(self._columns_at([*self._keys, *places]))
+        text = f"UPDATE {self.name} t SET {_assigned(casts[len(self._keys) :])} FROM {self._joined(len(casts))}"
+        self.missed += max(len(rows) - await self._run(text, rows), 0)
 
     async def _insert(self, rows: Collection[Values]) -> None:
         # An update that brings a row into a row filter comes as an insert, without the large values that it has left
@@ -244,8 +245,13 @@ class Target:
         whole = len(casts) == len(self._columns)
         await self._run(text, rows if whole else [[row[place] for place in self._written] for row in rows])
 
-    async def _run(self, text: str, rows: Collection[Sequence[Any]]) -> tuple[list[tuple[Any, ...]], int]:
-        """Run a statement with an array for each column of the rows. Returns its rows, and the number in its tag."""
+    async def _run(self, text: str, rows: Collection[Sequence[Any]]) -> int:
+        """Run a statement with an array for each column of the rows, and return how many it has changed."""
+        arrays = [Array(one) for one in zip(*rows, strict=True)] or [Array((None,) * len(rows))]
+        return (await self._execute(text, arrays))[1]
+
+    async def _execute(self, text: str, parameters: Sequence[Any]) -> tuple[list[tuple[Any, ...]], int]:
+        """The rows of a statement, and the number in its tag."""
         session, prepared = self._session, self._prepared.get(text)
         if prepared is None or not session.is_fresh(prepared):
             [statement] = parse(text)
@@ -256,8 +262,7 @@ class Target:
             prepared = self._prepared[text] = session.prepare_parsed(statement)
         if self._deferrable:
             session.context().deferral.set_some(self._deferrable, deferred=True)
-        arrays = [Array(one) for one in zip(*rows, strict=True)] or [Array((None,) * len(rows))]
-        found, tag = await session.fetch_all(await session.run(prepared, arrays))
+        found, tag = await session.fetch_all(await session.run(prepared, parameters))
         return found, int(tag.rpartition(" ")[2])
 
 
@@ -280,12 +285,20 @@ def _equality(reader: Reader, type_oid: int) -> str:
 
 def _casts(columns: Sequence[Column]) -> list[tuple[str, str]]:
     """The name of each column, and its value in the row `u` of `_arrays`."""
-    return [(name, f'u."${place}"::{type_name}') for place, (name, type_name) in enumerate(columns)]
+    return [(name, f"u.c{place}::{type_name}") for place, (name, type_name) in enumerate(columns)]
+
+
+def _parameters(columns: Sequence[Column]) -> list[tuple[str, str]]:
+    """The name of each column, and its value as a parameter. The planner then knows that one row is wanted."""
+    return [(name, f"${place + 1}::text::{type_name}") for place, (name, type_name) in enumerate(columns)]
+
+
+def _assigned(casts: Sequence[tuple[str, str]]) -> str:
+    return ", ".join(f"{name} = {cast}" for name, cast in casts)
 
 
 def _arrays(count: int) -> str:
     """The rows `u` of the parameters. Rows without columns come as one array of NULLs."""
     count = count or 1
     arrays = ", ".join(f"${place + 1}::text[]" for place in range(count))
-    names = ", ".join(f'"${place}"' for place in range(count))  # the table's own columns stand unqualified
-    return f"unnest({arrays}) u ({names})"
+    return f"unnest({arrays}) u ({', '.join(f'c{place}' for place in range(count))})"

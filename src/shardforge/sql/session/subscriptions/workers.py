@@ -200,7 +200,7 @@ class Worker:
         """The error with its place and its remedy."""
         step, said = self._step, " ".join(filter(None, (f"{error.message}.", error.detail, error.hint)))
         if isinstance(error, NetworkError):
-            return positions.NO_SOURCE + said
+            return positions.NO_SOURCE + (f"{step.failed_at}: {said}" if step and step.failed_at else said)
         # A deferred check fails at the commit, where only the error knows its table.
         if place := (step and step.failed_at) or (error.table and f'table "{error.schema}.{error.table}"'):
             said = f"{'conflict' if error.sqlstate.startswith('23') else 'error'} in {place}: {said}"
