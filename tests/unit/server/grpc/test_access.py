@@ -14,6 +14,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
+from bench.servers import free_port
 from shardforge import __version__
 from shardforge.client import AsyncClient, connect_async
 from shardforge.errors import TransactionError
@@ -114,6 +115,10 @@ async def test_tls_by_alpn(tmp_path: Path) -> None:
         address = f"127.0.0.1:{node.address[1]}"
         async with connect_async(address, tls=authority.path) as client:
             assert (await client.execute("SELECT 1")).rows == [(1,)]
+        down = f"127.0.0.1:{free_port()}"
+        for several in (f"{down},{address}", f"{address}, {down}"):
+            async with connect_async(several, tls=authority.path) as client:
+                assert (await client.execute("SELECT 1")).rows == [(1,)]
         async with connect_async(address) as client:
             error = await failure(client.execute("SELECT 1"))
             assert (error.sqlstate, error.message) == ("28000", "connection requires TLS")
