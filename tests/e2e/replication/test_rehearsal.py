@@ -152,7 +152,8 @@ def test_a_faithful_copy_has_no_findings_and_planted_differences_are_found(sourc
         planted = command(*migrate, "--rehearse", log)
 
     assert planted.returncode == 1, planted.stderr
-    failing, *differing, slow, slow_change, _ = planted.stdout.split("\n\n")
+    failing, *differing, slow, slow_change, summary = planted.stdout.split("\n\n")
+    assert summary.endswith("The application would notice 5 of them.\n"), summary
     assert failing == f"Fails (1 call): {FAILING}\n  42883: function twice(integer) does not exist"
     assert {one.splitlines()[0] for one in differing} == {
         f"Answers otherwise (1 call): {text}" for text in (BY_NAME, CHANGING)
