@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import pairwise
+from urllib.request import urlopen
 
 import psycopg
 import pytest
 
-from bench.servers import beside_postgres, postgres_folder
+from bench.servers import Running, postgres_folder, start_postgres, start_shardforge
 from tests.plans.compare import compare, database_with
 from tests.texts import texts
 
@@ -21,17 +22,27 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def english() -> Iterator[tuple[str, str]]:
+def node() -> Iterator[Running]:
+    running = start_shardforge(settings={"SHARDFORGE_COLUMNS_WAIT_MS": "60000"}, metrics=True)
+    yield running
+    running.stop()
+
+
+@pytest.fixture(scope="module")
+def english(node: Running) -> Iterator[tuple[str, str]]:
     """The connection strings of PostgreSQL and ShardForge."""
-    with beside_postgres() as (postgres, shardforge):
+    postgres = start_postgres()
+    try:
         try:
             theirs = database_with("en_US.UTF-8", postgres.dsn)
         except psycopg.errors.WrongObjectType:
             pytest.skip("the system lacks the locale en_US.UTF-8")
-        yield theirs, database_with("en_US.UTF-8", shardforge.dsn)
+        yield theirs, database_with("en_US.UTF-8", node.dsn)
+    finally:
+        postgres.stop()
 
 
-def test_texts_in_ten_scripts_sort_as_in_postgresql(english: tuple[str, str]) -> None:
+def test_texts_in_ten_scripts_sort_as_in_postgresql(node: Running, english: tuple[str, str]) -> None:
     data = "".join(f"{text}\t{text}\n" for text in texts(COUNT))
     with psycopg.connect(english[0], autocommit=True) as theirs, psycopg.connect(english[1], autocommit=True) as ours:
         for connection in (theirs, ours):
@@ -50,6 +61,8 @@ def test_texts_in_ten_scripts_sort_as_in_postgresql(english: tuple[str, str]) ->
             ours.execute(f"SET shardforge.columnar = {columnar}")
             assert plan in str(ours.execute(f"EXPLAIN {query}").fetchall())
             orders.append(ours.execute(query).fetchall())
+    with urlopen(f"http://127.0.0.1:{node.metrics_port}/metrics") as metrics:
+        assert b"columnar_queries_total 1.0" in metrics.read()
     assert orders[0] == orders[1] == orders[2]
     assert len(orders[0]) == COUNT
     swapped = sum(place[one] > place[other] for one, other in pairwise(orders[0]))
