@@ -21,7 +21,8 @@ class ClusterVersion(IntEnum):
 
     V0_3 = 3
     V0_4 = 4
-    """The controller sends the address book only to nodes that lack it. Nodes probe their links."""
+    """The controller sends the address book only to nodes that lack it. Nodes probe their links.
+    Definitions may use what `sql.catalog.sharing.new_features` names."""
 
     @property
     def label(self) -> str:

@@ -17,6 +17,7 @@ from shardforge.sim import upgrade
 from shardforge.sim.network import Parcel
 from shardforge.sim.run import simulate
 from shardforge.sim.upgrade import Upgrade, install
+from shardforge.sql.ddl.context import Ddl
 from shardforge.versions import NEWEST, OLDEST, VersionState
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
@@ -99,6 +100,31 @@ def test_calls_answers_and_commands_that_the_previous_release_lacks_are_noticed(
     lacking = {"call 32", "answer 130", "command 23"}  # a process joins the roster
     with patch.object(upgrade, "_previous_forms", return_value=upgrade._previous_forms() - lacking):
         assert set(play_upgrade(scene)) == {f"{form} is used too early" for form in lacking}
+
+
+VIRTUAL = "CREATE TABLE doubled (a int, b int GENERATED ALWAYS AS (2 * a) VIRTUAL CHECK (b < 10))"
+
+
+def test_a_new_kind_of_definition_waits_for_the_raise() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await upgrade_nodes(cluster, 1, 2)
+        early = await cluster.session(1)
+        assert await early.outcome(VIRTUAL) == "55000"
+        await early.run("CREATE TABLE plain (a int CONSTRAINT given NOT NULL)")
+        await upgrade_nodes(cluster, 3)
+        await until(lambda: all_at(cluster, NEWEST))
+        await early.run(VIRTUAL)
+        assert await (await cluster.session(3)).outcome("INSERT INTO doubled VALUES (5)") == "23514"
+
+    assert not play_upgrade(scene)
+
+
+def test_a_definition_that_passes_the_gate_by_is_noticed() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await (await cluster.session(1)).run(VIRTUAL)
+
+    with mutated(Ddl.apply, "require_version(self.gate, new)", "pass"):
+        assert play_upgrade(scene) == ["the definition of doubled is used too early"]
 
 
 def test_the_setting_and_a_silent_member_hold_the_version_back() -> None:

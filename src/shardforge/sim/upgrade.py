@@ -23,6 +23,7 @@ from shardforge.shard.peers import decode_frame
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.network import RAFT, Parcel
 from shardforge.sim.world import World
+from shardforge.sql.catalog import codec
 from shardforge.versions import NEWEST, OLDEST
 
 PREVIOUS_FORMS: Final = Path(__file__).with_name("previous_forms.json")
@@ -120,3 +121,6 @@ def _commands_in(commands: Sequence[Any]) -> Iterator[str]:
         yield form_of("command", type(one))
         if isinstance(one, command.Assemble):
             yield from _commands_in([one.command])
+        for key, row in getattr(one, "writes", ()):
+            if row and key.startswith(codec.CATALOG_PREFIX) and codec.is_marked(row):
+                yield f"the definition of {codec.decode_row(row)[1].name}"

@@ -10,6 +10,7 @@
     s dropped <storage id>                               stored rows that nothing names any more
 
 Fields are msgpack maps by name, so a field added later, with a default, reads from older rows.
+A descriptor with a new feature has a mark before its tag. Older releases refuse such a row, and so a backup with it.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import as_it_was
+from shardforge.sql.catalog.sharing.new_features import new_feature
 from shardforge.sql.catalog.snapshot import Descriptor
 
 _TAGS: Final[dict[type, bytes]] = {
@@ -59,6 +61,7 @@ _TAGS: Final[dict[type, bytes]] = {
     Publication: b"p",
     Subscription: b"u",
 }
+_NEEDS_0_4: Final = b"4"
 _encoder = msgspec.msgpack.Encoder()
 _DECODERS: Final[dict[bytes, msgspec.msgpack.Decoder[Any]]] = {
     tag: msgspec.msgpack.Decoder(kind) for kind, tag in _TAGS.items()
@@ -165,11 +168,18 @@ def decode_int(data: bytes) -> int:
 
 def encode_row(database_id: int, descriptor: Descriptor) -> bytes:
     """The stored form of a descriptor; `database_id` is 0 for databases and roles."""
-    return _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
+    mark = _NEEDS_0_4 if new_feature(descriptor) else b""
+    return mark + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
+
+
+def is_marked(data: bytes) -> bool:
+    """Whether the previous release refuses a descriptor's row."""
+    return data.startswith(_NEEDS_0_4)
 
 
 def decode_row(data: bytes) -> tuple[int, Descriptor]:
     """(database id, descriptor) of a stored row; StorageError for bytes that are not one."""
+    data = data.removeprefix(_NEEDS_0_4)
     try:
         found: Descriptor = _DECODERS[data[:1]].decode(data[5:])
     except (KeyError, msgspec.DecodeError) as failure:

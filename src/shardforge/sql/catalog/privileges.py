@@ -18,6 +18,7 @@ from shardforge.sql.catalog.descriptors import (
     Database,
     Domain,
     Enum,
+    Extension,
     RangeType,
     Role,
     Routine,
@@ -41,7 +42,7 @@ from shardforge.sql.functions.system.privileges import DEFAULTS, MAINTAIN, MAINT
 from shardforge.sql.types.values import Array
 
 if TYPE_CHECKING:
-    from shardforge.sql.catalog.snapshot import CatalogSnapshot
+    from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 
 Securable: TypeAlias = Table | View | Sequence | Routine | Schema | Database | Enum | Domain | RangeType | CompositeType
 Owned: TypeAlias = Securable | NamedObject
@@ -118,6 +119,32 @@ def grants_of(found: Securable) -> tuple[Grant, ...]:
 
 def _united(grants: Iterable[Grant], roles: Set[int]) -> set[str]:
     return {letter for grant in grants if not grant.grantee or grant.grantee in roles for letter in grant.rights}
+
+
+def grants_in(descriptor: Descriptor) -> list[Grant]:
+    """All stored grants of an object, with those of its columns and its default privileges."""
+    if isinstance(descriptor, Role | Extension | NamedObject):
+        return []
+    grants = list(descriptor.acl or ())
+    if isinstance(descriptor, Table | View):
+        grants += [grant for acl in descriptor.column_acls.values() for grant in acl]
+    elif isinstance(descriptor, Database):
+        grants += [grant for entry in descriptor.default_acls for grant in entry.acl]
+    return grants
+
+
+def roles_named(descriptor: Descriptor) -> set[int]:
+    """The roles on which an object relies."""
+    if isinstance(descriptor, Role):
+        return {*descriptor.member_of, *descriptor.admin_of}
+    roles = {descriptor.owner, *(grant.grantee for grant in grants_in(descriptor))}
+    if isinstance(descriptor, Routine):
+        roles |= {operator.owner for operator in descriptor.operators}
+    elif isinstance(descriptor, Table):
+        roles.update(*(policy.roles for policy in descriptor.policies))
+    elif isinstance(descriptor, Database):
+        roles |= {entry.role for entry in descriptor.default_acls}
+    return roles
 
 
 def rights_of(found: Securable, roles: Set[int]) -> set[str]:

@@ -25,7 +25,7 @@ CHECKPOINT: Final = 4544
 MAINTAIN_ALL: Final = 6337
 _MONITOR: Final = (3374, READ_ALL_STATS, 3377)
 
-_NEWER: Final = {
+NEWER_ROLES: Final = {
     4550: ("pg_use_reserved_connections", 16),
     6304: ("pg_create_subscription", 16),
     MAINTAIN_ALL: ("pg_maintain", 17),
@@ -50,14 +50,14 @@ PREDEFINED: Final[Mapping[int, Role]] = {
         (4571, "pg_execute_server_program", ()),
         (4200, "pg_signal_backend", ()),
         (CHECKPOINT, "pg_checkpoint", ()),
-        *((oid, name, ()) for oid, (name, _) in _NEWER.items()),
+        *((oid, name, ()) for oid, (name, _) in NEWER_ROLES.items()),
     )
 }
 
 
 def is_listed(catalog: CatalogSnapshot, oid: int) -> bool:
     """Whether the catalog tables show a role. A dump must name none that its version lacks."""
-    return oid not in _NEWER or _NEWER[oid][1] <= catalog.database.postgresql_version
+    return oid not in NEWER_ROLES or NEWER_ROLES[oid][1] <= catalog.database.postgresql_version
 
 
 def grants_to(member: Role, group: int) -> list[Membership]:

@@ -29,7 +29,7 @@ from shardforge.sql.catalog.extensions import STORED_EXTENSION, STORED_NEWER
 from shardforge.sql.catalog.object_names import objects_named, visible_objects
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE, signature
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 from shardforge.sql.catalog.usertypes import base_of, named_types
 from shardforge.sql.types.array import format_array, parse_array
 from shardforge.sql.types.base import SqlType
@@ -202,6 +202,13 @@ def texts_of(relation: Table | View) -> set[str]:
         texts |= {index.predicate for index in relation.indexes} | {check.expression for check in relation.checks}
         texts |= {part.expression for part in relation.partitioning.columns} if relation.partitioning else set()
     return {text for text in texts if text}
+
+
+def expressions_of(descriptor: Descriptor) -> set[str]:
+    """The stored expressions of a table, view or domain. Other objects have none."""
+    if isinstance(descriptor, Domain):
+        return {descriptor.default or "", *(check.expression for check in descriptor.checks)}
+    return texts_of(descriptor) if isinstance(descriptor, Table | View) else set()
 
 
 def chain_of(domain: Domain, catalog: CatalogSnapshot) -> list[Domain]:

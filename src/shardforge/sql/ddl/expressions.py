@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
 from shardforge.sql.bind.dispatch import bind_in, location_of
@@ -24,6 +24,7 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
+from shardforge.sql.catalog.sharing.new_features import ORDERED_EXPRESSION, too_early
 from shardforge.sql.catalog.typenames import routines_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.routines.validation import inlined
@@ -67,7 +68,7 @@ def _bind_node(ddl: Ddl, table: Table, node: Node, clause: str) -> tree.Expressi
     made = environment(ddl, keep_conversions=True)
     is_new = clause != "check" and not ddl.records_orders  # older nodes would compare bytes
     if is_new and walk.has(bind_table_expression(node, table, made, clause), tree.CollationKey):
-        raise unsupported("the order of a language in a definition", hint="Finish the upgrade of the cluster.")
+        raise too_early(table, ORDERED_EXPRESSION)
     return bind_table_expression(node, table, made, clause, as_text=True)
 
 

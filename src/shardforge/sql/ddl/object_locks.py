@@ -6,7 +6,7 @@ SHARE, for which DROP waits.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
@@ -14,8 +14,6 @@ from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
     PUBLIC_SCHEMA,
     Database,
-    Domain,
-    Extension,
     Role,
     Routine,
     Schema,
@@ -23,11 +21,11 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     View,
 )
-from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.privileges import roles_named
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.catalog.typenames import relations_named, routines_named, texts_of
+from shardforge.sql.catalog.typenames import expressions_of, relations_named, routines_named
 
 EXCLUSIVE: Final = sum(
     1 << mode
@@ -55,20 +53,8 @@ def newly_named(old: Descriptor | None, new: Descriptor) -> set[tuple[str, int]]
 
 def _named_by(descriptor: Descriptor) -> set[tuple[str, int]]:
     """The schema and the roles that an object names, and what its expressions and triggers do."""
-    if isinstance(descriptor, Role):
-        roles = {*descriptor.member_of, *descriptor.admin_of}
-    elif isinstance(descriptor, Extension | NamedObject):
-        roles = {descriptor.owner}
-    else:
-        lists = list(descriptor.column_acls.values()) if isinstance(descriptor, Table | View) else []
-        roles = {descriptor.owner, *(grant.grantee for grant in chain(descriptor.acl or (), *lists))}
-    if isinstance(descriptor, Routine):
-        roles |= {operator.owner for operator in descriptor.operators}
-    elif isinstance(descriptor, Table):
-        roles.update(*(policy.roles for policy in descriptor.policies))
     defaults = descriptor.default_acls if isinstance(descriptor, Database) else ()
-    roles |= {entry.role for entry in defaults} | {grant.grantee for entry in defaults for grant in entry.acl}
-    found = {("role", oid) for oid in roles} | {("schema", entry.schema) for entry in defaults}
+    found = {("role", oid) for oid in roles_named(descriptor)} | {("schema", entry.schema) for entry in defaults}
     if not isinstance(descriptor, Role | Database | Schema):
         found.add(("schema", descriptor.schema_id))
     if isinstance(descriptor, Table | View):
@@ -78,16 +64,10 @@ def _named_by(descriptor: Descriptor) -> set[tuple[str, int]]:
     elif isinstance(descriptor, Routine) and descriptor.uses is not None:
         found |= {("relation", oid) for oid in descriptor.uses.relations}
         found |= {("routine", oid) for oid in descriptor.uses.others}
-    for text in _texts(descriptor):
+    for text in expressions_of(descriptor):
         found |= {("relation", oid) for oid in relations_named(text)}
         found |= {("routine", oid) for oid in routines_named(text)}
     return found
-
-
-def _texts(descriptor: Descriptor) -> Iterable[str]:
-    if isinstance(descriptor, Domain):
-        return [descriptor.default or "", *(check.expression for check in descriptor.checks)]
-    return texts_of(descriptor) if isinstance(descriptor, Table | View) else ()
 
 
 def _queries(descriptor: Descriptor) -> Iterator[View | Rule]:

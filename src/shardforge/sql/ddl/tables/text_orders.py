@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.ddl import expressions
@@ -42,13 +43,26 @@ def first_text_order(ddl: Ddl, collations: Iterable[str]) -> str | None:
 
 def with_text_order(ddl: Ddl, before: Table, after: Table) -> Table:
     """A table after a new definition. It gets a `text_order` when that first matters, unless it did before."""
-    if after.text_order is None and ddl.records_orders and _matters(ddl, after) and not _matters(ddl, before):
-        return replace(after, text_order="")
-    return after
+    if after.text_order is not None or not ddl.records_orders:
+        return after
+    is_needed = _matters(ddl, after) or _compares(ddl, after)
+    return replace(after, text_order="") if is_needed and not _matters(ddl, before) else after
 
 
 def _matters(ddl: Ddl, table: Table) -> bool:
     """Whether a stored expression would mean something else with a `text_order`."""
+    other = replace(table, text_order="")
+    return any(expressions.bind(ddl, table, text) != expressions.bind(ddl, other, text) for text in _collated(table))
+
+
+def _compares(ddl: Ddl, table: Table) -> bool:
+    """Whether more than a CHECK compares by a language. Release 0.3.0 must refuse a backup of such a table."""
+    texts = _collated(replace(table, checks=()))
+    return any(walk.has(expressions.bind(ddl, table, text), tree.CollationKey) for text in texts)
+
+
+def _collated(table: Table) -> list[str]:
+    """The stored expressions in which a collation may count."""
     parts = [part for index in table.indexes for part in index.columns]
     texts = [
         *(column.generated for column in table.columns if not column.dropped),
@@ -57,9 +71,5 @@ def _matters(ddl: Ddl, table: Table) -> bool:
         *(part.expression for part in parts),
         *(part.expression for part in (table.partitioning.columns if table.partitioning else ())),
     ]
-    has_collation, other = any(column.collation for column in table.columns), replace(table, text_order="")
-    return any(
-        expressions.bind(ddl, table, text) != expressions.bind(ddl, other, text)
-        for text in texts
-        if text and (has_collation or " COLLATE " in text)
-    )
+    has_collation = any(column.collation for column in table.columns)
+    return [text for text in texts if text and (has_collation or " COLLATE " in text)]
