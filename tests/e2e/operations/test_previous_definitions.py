@@ -1,0 +1,111 @@
+"""A real node of release 0.3.0 and one of today read each other's definitions alike, or refuse them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
+from tests.golden.definitions import OLD
+from tests.golden.releases import command, source_of
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
+
+WORDS = "unnest('{a,B,ä,Z,_x,a b,ab,ö,straße}'::text[]) w"
+ROWS = [
+    f"INSERT INTO words SELECT w, w, w FROM {WORDS}",
+    *(f"INSERT INTO {into} SELECT w FROM {WORDS}" for into in ("mail", "listed (w)", "ranged")),
+]
+QUESTIONS = [
+    "SELECT * FROM sorted",
+    "SELECT g FROM words WHERE g > 'a' ORDER BY g",
+    "SELECT g FROM words WHERE w = 'B'",
+    "SELECT w FROM words WHERE g = 'ä' AND s <= 'ö'",
+    "SELECT w FROM words WHERE upper(s) = 'Ö'",
+    "SELECT * FROM mail WHERE address = 'AB'",
+    "SELECT tableoid::regclass::text, w FROM listed WHERE w <= 'B' ORDER BY w",
+    "SELECT tableoid::regclass::text, w FROM ranged WHERE w > 'B' ORDER BY w",
+    "INSERT INTO words VALUES ('ä')",
+    "INSERT INTO words VALUES ('ZZZ')",
+    "INSERT INTO words VALUES ('z_zz') RETURNING w",
+    "INSERT INTO mail VALUES ('b')",
+    "INSERT INTO listed (w) VALUES ('B')",
+    "INSERT INTO t (id, s) VALUES (2, '')",
+    "INSERT INTO namesakes DEFAULT VALUES RETURNING *",
+    "SELECT extname, extversion FROM pg_extension ORDER BY 1",
+    "SELECT relacl::text FROM pg_class WHERE relname = 't'",
+    "SELECT datname, datcollate, datctype FROM pg_database ORDER BY 1",
+    "SELECT indexdef FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1",
+]
+VIRTUAL = "CREATE TABLE doubled (a int, b int GENERATED ALWAYS AS (2 * a) VIRTUAL)"
+
+
+@contextmanager
+def started(folder: Path, settings: dict[str, str]) -> Iterator[ServerProcess]:
+    server = ServerProcess(folder, settings=settings)
+    try:
+        server.start()
+        yield server
+        server.stop()
+    finally:
+        server.kill()
+
+
+def execute(server: ServerProcess, *statements: str) -> None:
+    with server.connect() as connection:
+        for sql in statements:
+            connection.execute(sql)
+
+
+def answer(server: ServerProcess, sql: str) -> object:
+    """The rows or the SQLSTATE of a statement, which is rolled back."""
+    with server.connect() as connection, connection.transaction(force_rollback=True):
+        try:
+            cursor = connection.execute(sql)
+        except psycopg.DatabaseError as error:
+            return error.sqlstate
+        return cursor.fetchall() if cursor.description else []
+
+
+def answers(server: ServerProcess) -> dict[str, object]:
+    return {sql: answer(server, sql) for sql in QUESTIONS}
+
+
+def restore(server: ServerProcess, backup: Path) -> subprocess.CompletedProcess[str]:
+    line = [sys.executable, "-m", "shardforge", "restore", str(backup), "--host", server.advertised]
+    return subprocess.run(line, env=os.environ | server.settings, capture_output=True, text=True, timeout=120)
+
+
+def test_definitions_go_both_ways_unless_they_are_new(tmp_path: Path) -> None:
+    of_old = {"PYTHONPATH": str(source_of("ca2e9c1b", tmp_path))}
+    with started(tmp_path / "raised", of_old) as old:
+        execute(old, *OLD, *ROWS)
+        expected = answers(old)
+        assert {one for one in expected.values() if isinstance(one, str)} == {"23502", "23505", "23514"}
+    with started(tmp_path / "raised", {}) as new:
+        until(lambda: answer(new, VIRTUAL) == [])
+        assert answers(new) == expected
+        execute(new, VIRTUAL)
+        command(new, "backup", "create", str(tmp_path / "marked"))
+        execute(new, "ALTER TABLE doubled DROP b")
+        command(new, "backup", "create", str(tmp_path / "plain"))
+    with started(tmp_path / "restored", of_old) as old:
+        assert "a catalog row cannot be read: b'4'" in restore(old, tmp_path / "marked").stderr
+        assert answer(old, "TABLE words") == "42P01"
+        restore(old, tmp_path / "plain").check_returncode()
+        assert answers(old) == expected
+    with started(tmp_path / "held", of_old) as old:
+        execute(old, OLD[0])
+    with started(tmp_path / "held", {"SHARDFORGE_CLUSTER_HOLD_VERSION": "true"}) as new:
+        execute(new, *OLD[1:], *ROWS)
+        assert answer(new, VIRTUAL) == "55000"
+    with started(tmp_path / "held", of_old) as old:
+        assert answers(old) == expected
