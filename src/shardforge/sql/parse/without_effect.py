@@ -25,8 +25,7 @@ WITHOUT_EFFECT: Final = {
         " CONSTR_EXCLUSION.indexspace"
     ),
     "Names of constraints": Clause(
-        "CONSTR_NOTNULL.conname CONSTR_NULL.conname CONSTR_DEFAULT.conname CONSTR_IDENTITY.conname"
-        " CONSTR_GENERATED.conname"
+        "CONSTR_NULL.conname CONSTR_DEFAULT.conname CONSTR_IDENTITY.conname CONSTR_GENERATED.conname"
     ),
     "COLLATE": Clause(),
     "NO INHERIT": Clause(),

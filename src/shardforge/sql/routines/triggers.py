@@ -17,6 +17,7 @@ from shardforge.sql.routines.conversion import as_row
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.variables import Names, Variable
+from shardforge.sql.stored.triggers import with_virtual_columns
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array, Record
 
@@ -52,8 +53,8 @@ def trigger_body(
     body = Compiled(f"function {signature_text(routine)}", "plpgsql", variables, oids.TRIGGER, returns_set=False)
     body.routine = routine
     read(body, routine.source, names, Types(environment, variables), environment.settings)
-    if trigger is not None and trigger.condition is not None:
-        body.condition = Fragment(trigger.condition, names, 0)
+    if trigger is not None and table is not None and trigger.condition is not None:
+        body.condition = Fragment(with_virtual_columns(environment, table, trigger.condition), names, 0)
     return body
 
 

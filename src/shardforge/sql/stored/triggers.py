@@ -5,17 +5,19 @@ Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (pg_get_triggerdef_work
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import Scope, Shared
-from shardforge.sql.bind.tables import new_row, open_stored
+from shardforge.sql.bind.tables import bind_generated, new_row, open_stored
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
-from shardforge.sql.parse import Node
+from shardforge.sql.parse import Node, parse_expression
+from shardforge.sql.parse.deparse import deparse_expression
+from shardforge.sql.stored.ruleutils import expression_text
 
 _EVENTS: Final = (("i", "INSERT", 4), ("d", "DELETE", 8), ("u", "UPDATE", 16), ("t", "TRUNCATE", 32))
 _TIMINGS: Final = {"a": ("AFTER", 0), "b": ("BEFORE", 2), "i": ("INSTEAD OF", 64)}
@@ -34,6 +36,24 @@ def bind_condition(
         scope.namespace.append(open_stored(scope, table, alias, ids))
         shown |= {column: (alias, names[attnum]) for attnum, column in ids.items()}
     return coerce_boolean(scope, bind_in(scope, node, "trigger"), "WHEN", None), shown
+
+
+def with_virtual_columns(environment: BindEnvironment, table: Table, condition: str) -> str:
+    """A stored WHEN that computes the virtual columns which it names. The rows of a trigger have NULL there."""
+    virtual = {column.name: column for column in table.columns if column.virtual}
+
+    def computed(node: Any) -> Any:
+        match node:
+            case {"ColumnRef": {"fields": [{"String": {"sval": row}}, {"String": {"sval": name}}]}} if name in virtual:
+                names = {column.id: (row, column.name) for column in table.columns}
+                return parse_expression(expression_text(bind_generated(virtual[name], table, environment), names))
+            case dict():
+                return {key: computed(value) for key, value in node.items()}
+            case list():
+                return [computed(item) for item in node]
+        return node
+
+    return deparse_expression(computed(parse_expression(condition))) if virtual else condition
 
 
 def type_bits(trigger: Trigger) -> int:
