@@ -82,6 +82,7 @@ def _choose(node: Node) -> tuple[str | None, int]:
             "JsonArrayAgg": "json_arrayagg",
             "XmlSerialize": "xmlserialize",
             "GroupingFunc": "grouping",
+            "MergeSupportFunc": "merge_action",
             "A_ArrayExpr": "array",
             "RowExpr": "row",
             "CoalesceExpr": "coalesce",

@@ -16,6 +16,7 @@ from shardforge.errors import QueryError, too_deep
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.tree import (
     AggregateCall,
+    Case,
     ColumnId,
     ColumnRef,
     Const,
@@ -166,6 +167,8 @@ class Visible:
     lateral_ok: bool = True
     row_type: int = 0
     """The type of the whole row, where the entry shows its item as a view does."""
+    present: Expression | None = None
+    """Whether there is such a row, where RETURNING may name one that is not."""
 
 
 @dataclass(slots=True, eq=False)
@@ -215,6 +218,7 @@ class Scope:
         "hidden",
         "lateral_active",
         "locking",
+        "merge_action",
         "namespace",
         "outer",
         "own",
@@ -243,6 +247,8 @@ class Scope:
         self.windows: list[WindowDefinition] = []
         self.grouping: dict[ColumnId, tuple[Expression, ...]] = {}
         self.ctes: dict[str, CteEntry] = {}
+        self.merge_action = ""
+        """The verb of the WHEN clause of MERGE that is being bound."""
         self.has_srf = False
         self.hidden: set[str] = set()
         """Names of FROM items that an aliased join hides."""
@@ -272,6 +278,16 @@ class Scope:
             if entry is not None:
                 return entry
         return None
+
+    def if_present(self, row: Visible, home: Scope, value: Expression) -> Expression:
+        """A value of a row in the namespace of `home`, or NULL where there is no such row."""
+        if row.present is None:
+            return value
+        if isinstance(row.present, Const):
+            return Const(None, value.type, value.typmod)
+        for reference in _references(row.present):
+            self.leave(home, reference.column)
+        return Case(((row.present, value),), None, value.type, value.typmod)
 
     def use(self, column: RangeColumn, home: Scope, location: int | None) -> Expression:
         """An expression for a column found in the namespace of `home`."""

@@ -12,13 +12,15 @@ from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, 
 from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
-from shardforge.sql.bind.tree import BoundStatement, Delete, Expression, Insert, Subquery, Update
+from shardforge.sql.bind.tree import BoundStatement, Change, Expression, Subquery
 from shardforge.sql.bind.walk import has
 from shardforge.sql.catalog.typenames import naming_types
 
 
-def bind_change(scope: Scope, kind: str, node: Node) -> Insert | Update | Delete:
-    """An INSERT, UPDATE or DELETE node."""
+def bind_change(scope: Scope, kind: str, node: Node) -> Change:
+    """An INSERT, UPDATE, DELETE or MERGE node."""
+    if kind == "MergeStmt":
+        return bind_merge(scope, node)
     if kind == "InsertStmt":
         return bind_insert(scope, node)
     if kind == "UpdateStmt":
@@ -35,10 +37,8 @@ def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
         try:
             if kind == "SelectStmt":
                 bound: BoundStatement = bind_query(scope, inner)
-            elif kind in ("InsertStmt", "UpdateStmt", "DeleteStmt"):
+            elif kind in ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt"):
                 bound = bind_change(scope, kind, inner)
-            elif kind == "MergeStmt":
-                bound = bind_merge(scope, inner)
             else:
                 raise unsupported(kind)
         except RecursionError:

@@ -14,6 +14,7 @@ class CopyProgress:
     table: int
     sent_bytes: int = 0
     rows: int = 0
+    skipped: int = 0
 
 
 @dataclass(slots=True)

@@ -342,7 +342,7 @@ class _Translator:
     def _with(self, ctes: Sequence[tree.Cte], body: Relation) -> str:
         parts = []
         for cte in ctes:
-            if cte.recursive is not None or isinstance(cte.query, tree.Insert | tree.Update | tree.Delete):
+            if cte.recursive is not None or isinstance(cte.query, tree.Change):
                 raise UnfitError("a recursive or changing WITH query")
             parts.append(f"w{cte.name} AS MATERIALIZED ({self.relation(cte.query)})")
             scope = self.scalars.columns

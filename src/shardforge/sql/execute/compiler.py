@@ -25,7 +25,7 @@ from shardforge.sql.execute.adaptive.join import AdaptiveJoin
 from shardforge.sql.execute.adaptive.race import Race, Rival
 from shardforge.sql.execute.adaptive.reserve import Reserve, may_compile_late
 from shardforge.sql.execute.catalog_scans import VirtualScan
-from shardforge.sql.execute.dml.change import compile_change, table_change
+from shardforge.sql.execute.dml.change import compile_change
 from shardforge.sql.execute.dml.merge import Merge
 from shardforge.sql.execute.expressions import Layout
 from shardforge.sql.execute.index_join import IndexJoin
@@ -95,7 +95,7 @@ class Compiler:
             case nodes.Insert() | nodes.Update() | nodes.Delete():
                 return compile_change(node, self)
             case nodes.Merge(changes=changes):
-                return Merge(node, self, [table_change(change, self) for change in changes])
+                return Merge(node, self, [compile_change(change, self) for change in changes])
         return None
 
     def _operators(self, node: Node) -> Operator:

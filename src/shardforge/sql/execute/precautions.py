@@ -41,7 +41,7 @@ def precautions_for(root: nodes.Node) -> Precautions:
     if in_with:
         hides = undoes = True
     elif isinstance(root, nodes.Merge):
-        hides, undoes = True, acts(root.merged)
+        hides, undoes = True, locks or acts(root.merged)
     elif isinstance(root, nodes.Modification):
         hides, undoes = _of_change(root, locks=locks)
     else:

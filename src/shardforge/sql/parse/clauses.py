@@ -36,11 +36,7 @@ _WORDS: Final = {
     "JsonParseExpr": "JSON()",
     "JsonScalarExpr": "JSON_SCALAR",
     "JsonSerializeExpr": "JSON_SERIALIZE",
-    "MergeStmt.returningClause": "MERGE ... RETURNING",
-    "MergeSupportFunc": "MERGE_ACTION",
-    "MergeWhenClause.matchKind": "WHEN NOT MATCHED BY SOURCE",
     "RangeTableFunc": "XMLTABLE",
-    "ReturningClause.options": "WITH in RETURNING",
     "XmlSerialize.indent": "INDENT in XMLSERIALIZE",
 }
 """What users call the nodes and fields that are refused."""

@@ -109,8 +109,10 @@ _QUERIES: Final = {
     " jointype=JOIN_(INNER|LEFT|FULL|RIGHT)",
     "LockingClause": "lockedRels strength=LCS_FOR(KEYSHARE|SHARE|NOKEYUPDATE|UPDATE)"
     " waitPolicy=LockWait(Block|Skip|Error)",
-    "MergeStmt": f"{_CHANGE} sourceRelation joinCondition mergeWhenClauses",
-    "MergeWhenClause": "condition targetList values matchKind=MERGE_WHEN_(MATCHED|NOT_MATCHED_BY_TARGET)"
+    "MergeStmt": f"{_CHANGE} sourceRelation joinCondition mergeWhenClauses returningClause:ReturningClause",
+    "MergeSupportFunc": "msftype",
+    "MergeWhenClause": "condition targetList values"
+    " matchKind=MERGE_WHEN_(MATCHED|NOT_MATCHED_BY_TARGET|NOT_MATCHED_BY_SOURCE)"
     f" commandType=CMD_(UPDATE|INSERT|DELETE|NOTHING) {_OVERRIDE}",
     "OnConflictClause": "infer:InferClause targetList whereClause action=ONCONFLICT_(NOTHING|UPDATE)",
     "RangeFunction": "ordinality functions alias:Alias coldeflist",
@@ -118,7 +120,8 @@ _QUERIES: Final = {
     "RangeTableSample": "relation method args repeatable",
     "RangeVar": "catalogname schemaname relname inh alias:Alias relpersistence=(p|u|t)",
     "ResTarget": "name indirection val",
-    "ReturningClause": "exprs",
+    "ReturningClause": "options exprs",
+    "ReturningOption": "value option=RETURNING_OPTION_(OLD|NEW)",
     "SelectStmt": "distinctClause intoClause:IntoClause targetList fromClause whereClause groupClause groupDistinct"
     " havingClause windowClause valuesLists sortClause limitOffset limitCount lockingClause withClause:WithClause all"
     " larg:SelectStmt rarg:SelectStmt limitOption=LIMIT_OPTION_(DEFAULT|COUNT|WITH_TIES)"

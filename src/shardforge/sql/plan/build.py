@@ -302,8 +302,8 @@ class Builder:
             again = with_columns(self.build(step), cte.step_columns)
             self._ctes[cte.name] = (cte.label, cte.columns, first.rows + again.rows * _RECURSIONS)
             return nodes.CtePlan(cte.name, cte.label, first, again, union_all, cte.types)
-        if isinstance(cte.query, tree.Insert | tree.Update | tree.Delete):
-            plan: Node = self.statement(cte.query)
+        if isinstance(cte.query, tree.Change):
+            plan = self.change(cte.query)
             self._ctes[cte.name] = (cte.label, cte.columns or plan.columns, plan.rows)
             return nodes.CtePlan(cte.name, cte.label, plan, modifies=True)
         plan = with_columns(self.build(cte.query), cte.columns)
@@ -339,8 +339,24 @@ class Builder:
         assignments = logical.substitute(bound.assignments, outputs) if outputs else bound.assignments
         return extract_from_assignments(replace(bound, source=source, assignments=assignments), self.ids)
 
-    def statement(self, bound: tree.Insert | tree.Update | tree.Delete) -> nodes.Modification:
-        """The plan of a change."""
+    def change(self, bound: tree.Change) -> Node:
+        """The plan of a statement that changes rows."""
+        if not isinstance(bound, tree.Merge):
+            return self._modification(bound)
+        merged = self.cte(replace(bound.merged, query=self.rewritten(bound.merged.query)))
+        return nodes.Merge(
+            columns=tuple(output.column for output in bound.returning or ()),
+            rows=merged.plan.rows,
+            cost=merged.plan.cost,
+            merged=merged,
+            changes=tuple(map(self._modification, bound.changes)),
+            key=bound.key,
+            which=bound.which,
+            places=bound.places,
+            changing=() if bound.table.is_view else bound.changing,
+        )
+
+    def _modification(self, bound: tree.Insert | tree.Update | tree.Delete) -> nodes.Modification:
         columns = tuple(output.column for output in bound.returning or ())
         bound = self._prepared(bound)
         source = self.root(bound.source)

@@ -205,7 +205,8 @@ class _Planning:
             case tree.Scan(columns=columns) | tree.VirtualScan(columns=columns):
                 self._sources.update((column, None) for column, _ in columns)
             case tree.Project(outputs=outputs) | tree.ProjectSet(outputs=outputs):
-                self._sources.update(outputs)
+                # A column that is only passed on keeps its id, and is made further down.
+                self._sources.update(pair for pair in outputs if getattr(pair[1], "column", None) != pair[0])
             case tree.SetOperation(left_columns=left, right_columns=right):
                 self._needed.update(left, right)
             case tree.Distinct(input=inner):

@@ -56,7 +56,8 @@ def returning_plan(
     """A plan for RETURNING expressions that have subqueries."""
     if not walk.has(bound.returning_expressions, tree.Subquery):
         return None, ()
-    given = tuple(dict.fromkeys([*bound.row.values(), *columns_of(bound.source)]))
+    replaced = bound.conflict.replaced if isinstance(bound, tree.Insert) and bound.conflict else {}
+    given = tuple(dict.fromkeys([*bound.row.values(), *replaced.values(), *columns_of(bound.source)]))
     values, below = extract_from(bound.returning_expressions, logical.Given(given), builder.ids)
     columns = tuple(output.column for output in bound.returning or ())
     project = tree.Project(below, tuple(zip(columns, values, strict=True)))

@@ -168,7 +168,7 @@ def with_inputs(relation: Relation, change: Callable[[Relation], Relation]) -> R
 
 def with_query(cte: tree.Cte, change: Callable[[Relation], Relation]) -> tree.Cte:
     """A WITH query, changed. One that changes rows is a statement of its own, and stays."""
-    if isinstance(cte.query, tree.Insert | tree.Update | tree.Delete):
+    if isinstance(cte.query, tree.Change):
         return cte
     if cte.recursive is not None:
         base, step, union_all = cte.recursive
@@ -178,7 +178,9 @@ def with_query(cte: tree.Cte, change: Callable[[Relation], Relation]) -> tree.Ct
 
 def is_repeatable(value: Any) -> bool:
     """Whether nobody can tell how often, and for which rows, a relation or an expression is computed."""
-    return not walk.is_volatile(value) and not walk.has(value, tree.LockRows, tree.Insert, tree.Update, tree.Delete)
+    return not walk.is_volatile(value) and not walk.has(
+        value, tree.LockRows, tree.Insert, tree.Update, tree.Delete, tree.Merge
+    )
 
 
 def is_pure(value: Any) -> bool:
@@ -191,8 +193,7 @@ def effects_of(value: Any) -> list[Any]:
     return [
         node
         for node in walk.nodes(value)
-        if (isinstance(node, tree.Call) and node.volatile == "v")
-        or isinstance(node, tree.LockRows | tree.Insert | tree.Update | tree.Delete)
+        if (isinstance(node, tree.Call) and node.volatile == "v") or isinstance(node, tree.LockRows | tree.Change)
     ]
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 from shardforge.errors import DatabaseError
@@ -53,22 +53,5 @@ def plan(bound: BoundStatement, catalog: CatalogSnapshot, *, replica: bool = Fal
     builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica), switched)
     if isinstance(bound, tree.Query):
         return Plan("select", bound.outputs, builder.query(bound), builder.estimates, bound, failure, given)
-    if isinstance(bound, tree.Merge):
-        return Plan("merge", None, _merge(bound, builder), builder.estimates, failure=failure, given=given)
-    root = builder.statement(bound)
+    root = builder.change(bound)
     return Plan(type(bound).__name__.lower(), bound.returning, root, builder.estimates, failure=failure, given=given)
-
-
-def _merge(bound: tree.Merge, builder: Builder) -> nodes.Merge:
-    merged = builder.cte(replace(bound.merged, query=builder.rewritten(bound.merged.query)))
-    return nodes.Merge(
-        columns=(),
-        rows=merged.plan.rows,
-        cost=merged.plan.cost,
-        merged=merged,
-        changes=tuple(map(builder.statement, bound.changes)),
-        key=bound.key,
-        which=bound.which,
-        places=bound.places,
-        changing=bound.changing,
-    )

@@ -165,6 +165,8 @@ class StatementRows:
         """A query for the statement's RETURNING list, if it has one."""
         if "returningClause" not in self.node:
             return None
+        if "options" in self.node["returningClause"]:
+            raise unsupported("RETURNING WITH on a relation with rules")
         return self.with_ctes(select(self.node["returningClause"]["exprs"], self._from(self._written_var())))
 
     def _written_var(self) -> Node:

@@ -27,6 +27,7 @@ def pg_stat_progress_copy(ctx: VirtualContext) -> Iterator[Record]:
                 "bytes_total": 0,
                 "tuples_processed": progress.rows,
                 "tuples_excluded": 0,
+                "tuples_skipped": progress.skipped,
             }
 
 

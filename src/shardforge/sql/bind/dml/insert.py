@@ -7,6 +7,7 @@ transformOnConflictClause), parse_clause.c (transformOnConflictArbiter), rewrite
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import replace as replace_fields
 from functools import partial
@@ -17,7 +18,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.dml.arbiters import Arbiter, arbiters_of
-from shardforge.sql.bind.dml.returning import bind_returning, open_target
+from shardforge.sql.bind.dml.returning import bind_returning, open_target, optional_row, row_aliases
 from shardforge.sql.bind.dml.set_clause import (
     bind_set_clause,
     default_for_part,
@@ -29,10 +30,11 @@ from shardforge.sql.bind.dml.view_targets import ChangeTarget
 from shardforge.sql.bind.expressions.arrays import bind_row_items
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.expressions.long_values import inserted_values, ordinary
+from shardforge.sql.bind.query.from_items import PRESENT, TABLE_OID
 from shardforge.sql.bind.query.select import ONE_ROW, bind_query, bind_simple, finish
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
 from shardforge.sql.bind.row_security import as_reader_of, existing_row, names_columns, new_rows
-from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.scope import Node, Scope, Visible
 from shardforge.sql.bind.tables import (
     XMAX,
     assign,
@@ -50,6 +52,7 @@ from shardforge.sql.bind.tree import (
     Const,
     Expression,
     Insert,
+    NullTest,
     OutputColumn,
     Param,
     Project,
@@ -65,8 +68,8 @@ from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.types import oids
 
 
-def bind_insert(scope: Scope, node: Node) -> Insert:
-    """An InsertStmt node. `scope` is a fresh level."""
+def bind_insert(scope: Scope, node: Node, beside: Sequence[Visible] = ()) -> Insert:
+    """An InsertStmt node. `scope` is a fresh level, or that of a MERGE whose source is `beside` the new row."""
     shared = scope.shared
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
     # CREATE TABLE AS and REFRESH fill their table without the INSERT privilege.
@@ -89,7 +92,8 @@ def bind_insert(scope: Scope, node: Node) -> Insert:
     for column in target.defaulted():
         if column.generated is not None and column.default is not None:
             _takes_default(scope, column, False, "")  # a view's default is a value like any other
-        if column.id in given or column.dropped or column.generated is not None or column.hidden:
+        filled = column.id in given and "copyDefaults" not in node
+        if filled or column.dropped or column.generated is not None or column.hidden:
             continue
         default = bind_column_default(shared, table, column)
         if default is not None:
@@ -105,8 +109,11 @@ def bind_insert(scope: Scope, node: Node) -> Insert:
     outputs: tuple[OutputColumn, ...] | None = None
     expressions: tuple[Expression, ...] = ()
     if "returningClause" in node:
-        scope.namespace = [target.shown(scope, open_returned(scope, table, alias, row))]
-        outputs, expressions = bind_returning(scope, node["returningClause"])
+        new, old = target.shown(scope, open_returned(scope, table, alias, row)), None
+        scope.namespace = [*beside, new]
+        if conflict is not None and conflict.assignments and "old" in row_aliases(scope, node["returningClause"]):
+            conflict, old = _with_old_row(scope, target, conflict, row)
+        outputs, expressions = bind_returning(scope, node["returningClause"], old=old, new=new)
     target.note_reads(scope)
     with as_reader_of(scope, target.views):
         returned = names_columns(node.get("returningClause")) or "infer" in node.get("onConflictClause", ())
@@ -385,6 +392,17 @@ def _project(
 
 
 # ---------------------------------------------------------------- ON CONFLICT
+
+
+def _with_old_row(
+    scope: Scope, target: ChangeTarget, conflict: ConflictClause, row: dict[int, ColumnId]
+) -> tuple[ConflictClause, Visible]:
+    """A DO UPDATE that gives RETURNING the row which it has replaced, and that row."""
+    ids = new_row(scope.shared, target.table) | {PRESENT: scope.shared.new_column()}
+    partition = {TABLE_OID: row[TABLE_OID]} if TABLE_OID in row else {}  # the row stays in it
+    old = target.shown(scope, open_row(scope, target.table, target.alias, ids | partition))
+    present = NullTest(ColumnRef(ids[PRESENT], oids.BOOL), negated=True)
+    return replace_fields(conflict, replaced=ids), optional_row(scope, old, present)
 
 
 def _bind_conflict(scope: Scope, target: ChangeTarget, node: Node) -> ConflictClause:

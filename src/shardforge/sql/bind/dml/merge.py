@@ -1,6 +1,7 @@
 """MERGE: the source joined with the target, kept as a WITH query, and a change for each WHEN clause over its rows.
 
-Source: PostgreSQL 15, src/backend/parser/parse_merge.c (transformMergeStmt).
+Each change has RETURNING bound over its own rows, so `merge_action()` is a constant there.
+Source: PostgreSQL 18, src/backend/parser/parse_merge.c (transformMergeStmt).
 """
 
 from __future__ import annotations
@@ -9,23 +10,23 @@ from dataclasses import replace
 from typing import Final, TypeAlias
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.dispatch import bind_in, binds, location_of
 from shardforge.sql.bind.dml.insert import bind_insert
+from shardforge.sql.bind.dml.returning import NEVER, bind_returning
 from shardforge.sql.bind.dml.set_clause import bind_set_clause
-from shardforge.sql.bind.dml.view_targets import target_of
+from shardforge.sql.bind.dml.update import all_columns, open_rows
+from shardforge.sql.bind.dml.view_targets import ChangeTarget, shown_rows, target_of, through_views
 from shardforge.sql.bind.expressions.casts import coerce_boolean
-from shardforge.sql.bind.inheritance import has_children, whole_table
-from shardforge.sql.bind.partitions import table_item
-from shardforge.sql.bind.query.from_clause import bind_item, key_of, lookup_relation
-from shardforge.sql.bind.query.from_items import TableItem
+from shardforge.sql.bind.query.from_clause import bind_item, lookup_relation
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
-from shardforge.sql.bind.row_security import existing_row, new_rows, visible_rows
+from shardforge.sql.bind.row_security import as_reader_of, existing_row, new_rows
 from shardforge.sql.bind.scope import Node, Scope, Visible
-from shardforge.sql.bind.tables import bind_parts, new_row, open_row
+from shardforge.sql.bind.tables import bind_index_parts, bind_parts, new_row, open_returned, open_row
 from shardforge.sql.bind.tree import (
     BoolOp,
     Call,
     Case,
+    Change,
     ColumnId,
     ColumnRef,
     Const,
@@ -38,18 +39,23 @@ from shardforge.sql.bind.tree import (
     Join,
     Merge,
     NullTest,
+    OutputColumn,
     Project,
     Relation,
+    RowTest,
     Update,
     Values,
 )
-from shardforge.sql.bind.walk import columns_of
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.bind.walk import columns_of, references
+from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.pgdata import procs_named
 from shardforge.sql.types import oids
 
-_MATCHED: Final = "MERGE_WHEN_MATCHED"
 _NOT_MATCHED: Final = "MERGE_WHEN_NOT_MATCHED_BY_TARGET"
+_NO_SOURCE: Final = "MERGE_WHEN_NOT_MATCHED_BY_SOURCE"
+_JOINS: Final = {(False, False): "inner", (True, False): "left", (False, True): "right", (True, True): "full"}
+"""By whether the clauses need the rows that only the source has, and those that only the target has."""
+_Returned: TypeAlias = tuple[tuple[OutputColumn, ...] | None, tuple[Expression, ...]]
 _Change: TypeAlias = Insert | Update | Delete
 _VERBS: Final = {"CMD_INSERT": "INSERT", "CMD_UPDATE": "UPDATE", "CMD_DELETE": "DELETE"}
 
@@ -60,38 +66,18 @@ def bind_merge(scope: Scope, node: Node) -> Merge:
     clauses = [item["MergeWhenClause"] for item in node["mergeWhenClauses"]]
     _check(scope, clauses)
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
-    if any(entry.cte is not None and isinstance(entry.cte.query, _Change) for entry in ctes):
+    if any(entry.cte is not None and isinstance(entry.cte.query, Change) for entry in ctes):
         raise shared.unsupported("a change in the WITH clause of MERGE")
-    table, item = _target(scope, node["relation"], clauses)
-    target = Visible(item.alias, item.columns, item)
-    source_item, source = bind_item(scope, node["sourceRelation"])
-    _check_names(scope, target, source)
-    scope.namespace = [target, *source]
-    condition = node["joinCondition"]
-    joined = coerce_boolean(scope, bind_in(scope, condition, "join"), "JOIN/ON", location_of(condition))
-    with shared.env.needs.none():
-        old = {column.attnum: _used(scope, item, column.attnum) for column in item.columns}
-    key = key_of(scope, item)
+    sides = _Sides(scope, node, clauses)
     number, which = shared.new_cte(), shared.new_column()
     whens = []
     changes: list[_Change] = []
     for place, clause in enumerate(clauses):
-        matched = clause["matchKind"] == _MATCHED
-        unseen = replace(target, relation=False, unqualified=False)
-        scope.namespace = [target if matched else unseen, *source]
-        whens.append((_when(scope, clause, key, matched=matched), Const(place, oids.INT4)))
-        rows: Relation = CteScan(number, ())
-        chosen = Filter(rows, _is(which, place))
-        if clause["commandType"] == "CMD_INSERT":
-            changes.append(_insert(scope, node["relation"], clause, chosen))
-        elif clause["commandType"] == "CMD_UPDATE":
-            changes.append(_update(scope, table, item, clause, chosen, key, old))
-        elif clause["commandType"] == "CMD_DELETE":
-            parts = bind_parts(shared, table, old)
-            met = existing_row(scope, table, target, "d", "target")
-            changes.append(Delete(table, chosen, key, old, parts.index_expressions, parts.index_predicates, met=met))
-    kind = "left" if any(clause["matchKind"] != _MATCHED for clause in clauses) else "inner"
-    merged = Join(kind, source_item.build(), item.build(), joined)
+        whens.append((sides.enter(clause), Const(place, oids.INT4)))
+        if clause["commandType"] in _VERBS:
+            changes.append(sides.change(clause, Filter(CteScan(number, ()), _is(which, place))))
+    returning = changes[0].returning if changes else sides.returned(clauses[0], None)[0]
+    merged = sides.joined({clause["matchKind"] for clause in clauses})
     kept = {column: shared.new_column() for column in (*columns_of(merged), which)}
     passed = tuple((kept[column], ColumnRef(column, 0)) for column in columns_of(merged))
     query = Project(merged, (*passed, (kept[which], Case(tuple(whens), None, oids.INT4))))
@@ -99,12 +85,139 @@ def bind_merge(scope: Scope, node: Node) -> Merge:
     pairs = tuple(kept.items())
     changing = tuple(n for n, clause in enumerate(clauses) if clause["commandType"] in ("CMD_UPDATE", "CMD_DELETE"))
     places = tuple(n for n, clause in enumerate(clauses) if clause["commandType"] in _VERBS)
-    reading = tuple(replace(change, source=_reading(change.source, pairs)) for change in changes)
-    return Merge(table, cte, reading, kept[key], kept[which], places, changing)
+    reading = tuple(_over(change, pairs) for change in changes)
+    return Merge(
+        sides.target.table, cte, reading, kept[sides.in_target.column], kept[which], places, changing, returning
+    )
+
+
+@binds("MergeSupportFunc")
+def _bind_merge_action(scope: Scope, node: Node) -> Expression:
+    for level in scope.levels():
+        if level.merge_action and level.clause == "returning":
+            return Const(level.merge_action, node["msftype"])
+    message = "MERGE_ACTION() can only be used in the RETURNING list of a MERGE command"
+    raise scope.shared.error(message, "42601", node.get("location"))
+
+
+class _Sides:
+    """The source and the target of one MERGE, over which its clauses are bound."""
+
+    def __init__(self, scope: Scope, node: Node, clauses: list[Node]) -> None:
+        self._scope, self._node = scope, node
+        target = _target(scope, node["relation"], clauses)
+        self.target, self._item, self._row, self._conditions = open_rows(scope, target, node["relation"], "r")
+        scope.namespace = []
+        self._source_item, self._source = bind_item(scope, node["sourceRelation"])
+        _check_names(scope, self._row, self._source)
+        scope.namespace = [self._row, *self._source]
+        condition = node["joinCondition"]
+        self._on = coerce_boolean(scope, bind_in(scope, condition, "join"), "JOIN/ON", location_of(condition))
+        self._old = all_columns(scope, self._item)
+        with scope.shared.env.needs.none():
+            present = scope.use(self._item.presence(), scope, None)
+        assert isinstance(present, ColumnRef), "it is a column of the item"
+        self.in_target = present
+        """NULL where the target has no row. For a table it is the row's key."""
+        self._key = None if target.triggered else present.column
+        self._in_source: ColumnRef | None = None
+        if any(clause["matchKind"] == _NO_SOURCE for clause in clauses):
+            self._in_source = ColumnRef(scope.shared.new_column(), oids.BOOL)
+
+    def enter(self, clause: Node) -> Expression:
+        """Show a clause the sides that it has. Gives the test whether a row is one for it."""
+        scope, kind = self._scope, clause["matchKind"]
+        unseen = [self._row] if kind == _NOT_MATCHED else self._source if kind == _NO_SOURCE else []
+        scope.namespace = [
+            replace(side, relation=False, unqualified=False) if side in unseen else side
+            for side in (self._row, *self._source)
+        ]
+        scope.merge_action = clause["commandType"].removeprefix("CMD_")
+        tests: list[Expression] = [NullTest(self.in_target, negated=kind != _NOT_MATCHED)]
+        if self._in_source is not None:
+            tests.append(NullTest(self._in_source, negated=kind != _NO_SOURCE))
+        if "condition" in clause:
+            node = clause["condition"]
+            tests.append(coerce_boolean(scope, bind_in(scope, node, "merge_when"), "WHEN", location_of(node)))
+        return tests[0] if len(tests) == 1 else BoolOp("and", tuple(tests))
+
+    def change(self, clause: Node, rows: Relation) -> _Change:
+        """The change that a clause makes for these rows."""
+        if clause["commandType"] == "CMD_INSERT":
+            return self._insert(clause, rows)
+        if clause["commandType"] == "CMD_UPDATE":
+            return self._update(clause, rows)
+        table = self.target.table
+        indexed = bind_index_parts(self._scope.shared, table, self._old)
+        return Delete(table, rows, self._key, self._old, *indexed, *self.returned(clause, None), met=self._met("d"))
+
+    def returned(self, clause: Node, new: Visible | None) -> _Returned:
+        """RETURNING for a clause that has a row of the target, which `new` replaces."""
+        scope, source = self._scope, self._source
+        if "returningClause" not in self._node:
+            return None, ()
+        if clause["matchKind"] == _NO_SOURCE:
+            source = [replace(side, present=NEVER) for side in source]
+        scope.namespace = [*source, new or self._row]
+        return bind_returning(scope, self._node["returningClause"], old=self._row, new=new)
+
+    def joined(self, kinds: set[str]) -> Relation:
+        """The rows of both sides for clauses of these kinds. All clauses have been bound."""
+        self.target.note_reads(self._scope)
+        source = self._source_item.build()
+        if self._in_source is not None:
+            source = Join("cross", source, Values((self._in_source.column,), ((Const(True, oids.BOOL),),)), None)
+        kind = _JOINS[_NOT_MATCHED in kinds, _NO_SOURCE in kinds]
+        return Join(kind, source, shown_rows(self._item.build(), self._conditions), self._on)
+
+    def _insert(self, clause: Node, rows: Relation) -> Insert:
+        """One row of VALUES for each of the rows."""
+        statement = {key: self._node[key] for key in ("relation", "returningClause") if key in self._node}
+        statement["override"] = clause.get("override", "OVERRIDING_NOT_SET")
+        if "targetList" in clause:
+            statement["cols"] = clause["targetList"]
+        if "values" in clause:
+            lists = [{"List": {"items": clause["values"]}}]
+            statement["selectStmt"] = {"SelectStmt": {"valuesLists": lists, "op": "SETOP_NONE"}}
+        bound = bind_insert(self._scope, statement, self._source)
+        return replace(bound, source=_for_each(self._scope, bound.source, rows))
+
+    def _update(self, clause: Node, rows: Relation) -> Update:
+        scope, target, table = self._scope, self.target, self.target.table
+        target.check_written((entry["ResTarget"]["name"] for entry in clause["targetList"]), "UPDATE")
+        assignments = bind_set_clause(scope, target.assigned(), clause["targetList"], target.alias)
+        target.note(scope, [attnum for attnum, _ in assignments], "w")
+        row = new_row(scope.shared, table)
+        parts = bind_parts(scope.shared, table, row)
+        stored = open_row(scope, table, target.alias, row)
+        with as_reader_of(scope, target.views):
+            tests = new_rows(scope, table, stored, "w", returned=True)
+        returned = self.returned(clause, target.shown(scope, open_returned(scope, table, target.alias, row)))
+        return Update(
+            table,
+            rows,
+            self._key,
+            self._old,
+            assignments,
+            row,
+            parts.generated,
+            parts.checks,
+            parts.index_expressions,
+            parts.index_predicates,
+            *returned,
+            target.check_options(scope, stored),
+            tests,
+            self._met("w"),
+        )
+
+    def _met(self, command: str) -> tuple[RowTest, ...]:
+        row = Visible(self.target.alias, self._item.columns, self._item)
+        with as_reader_of(self._scope, self.target.views):
+            return existing_row(self._scope, self.target.table, row, command, "target")
 
 
 def _check(scope: Scope, clauses: list[Node]) -> None:
-    """Raises: 0A000 for what PostgreSQL 15 has not, 42601 for a clause that is never reached."""
+    """Raises: 42601 for a clause that is never reached."""
     certain: set[str] = set()
     for clause in clauses:
         kind = clause["matchKind"]
@@ -124,62 +237,39 @@ def _check_names(scope: Scope, target: Visible, source: list[Visible]) -> None:
         )
 
 
-def _target(scope: Scope, node: Node, clauses: list[Node]) -> tuple[Table, TableItem]:
+def _target(scope: Scope, node: Node, clauses: list[Node]) -> ChangeTarget:
+    """What all clauses change. Raises: 0A000, 55000."""
     found = lookup_relation(scope, node)
-    if not isinstance(found, Table) or found.query is not None:
-        kinds = {"View": "views", "Table": "materialized views", "Sequence": "sequences"}
+    if not isinstance(found, Table | View) or (isinstance(found, Table) and found.query is not None):
+        kinds = {"Table": "materialized views", "Sequence": "sequences"}
         detail = f"This operation is not supported for {kinds.get(type(found).__name__, 'system catalogs')}."
         raise scope.shared.error(
             f'cannot execute MERGE on relation "{found.name}"', "0A000", node.get("location", 0), detail=detail
         )
-    if found.rules:
-        detail = "MERGE is not supported for relations with rules."
-        raise scope.shared.error(f'cannot execute MERGE on relation "{found.name}"', "0A000", detail=detail)
     alias = node["alias"]["aliasname"] if "alias" in node else node["relname"]
-    for clause in clauses:
-        if clause["commandType"] in _VERBS:
-            target_of(scope, found, alias, _VERBS[clause["commandType"]])
-    if all(clause["commandType"] not in _VERBS for clause in clauses):
+    _check_no_rules(scope, found)
+    verbs = [_VERBS[clause["commandType"]] for clause in clauses if clause["commandType"] in _VERBS]
+    if not verbs:
         scope.shared.env.needs.relation(found.id, "r")  # even DO NOTHING takes some right
-    if has_children(found) and node.get("inh"):
-        found = whole_table(scope.shared.catalog, found)
-    item = table_item(scope, found, alias, node)
-    item.aliased = "alias" in node
-    item.policies = visible_rows(scope, found, Visible(alias, item.columns, item), "r")
-    return found, item
+        return through_views(found, (), alias)
+    target, *others = sorted((target_of(scope, found, alias, verb) for verb in verbs), key=lambda one: len(one.views))
+    if any(other.table.id != target.table.id for other in others):
+        detail = "MERGE is not supported for views with INSTEAD OF triggers for some actions but not all."
+        raise scope.shared.error(f'cannot merge into view "{target.table.name}"', "0A000", detail=detail)
+    for relation in (*target.views, target.triggered or target.table):
+        _check_no_rules(scope, relation)
+    return target
 
 
-def _used(scope: Scope, item: TableItem, attnum: int) -> ColumnId:
-    column = next(column for column in item.columns if column.attnum == attnum)
-    scope.use(column, scope, None)
-    assert column.id is not None, "just used"
-    return column.id
-
-
-def _when(scope: Scope, clause: Node, key: ColumnId, *, matched: bool) -> Expression:
-    """Whether a row is one for the clause, unless an earlier one takes it."""
-    test = NullTest(ColumnRef(key, oids.BYTEA), negated=matched)
-    if "condition" not in clause:
-        return test
-    node = clause["condition"]
-    return BoolOp("and", (test, coerce_boolean(scope, bind_in(scope, node, "merge_when"), "WHEN", location_of(node))))
+def _check_no_rules(scope: Scope, relation: Table | View) -> None:
+    if relation.rules:
+        detail = "MERGE is not supported for relations with rules."
+        raise scope.shared.error(f'cannot execute MERGE on relation "{relation.name}"', "0A000", detail=detail)
 
 
 def _is(which: ColumnId, place: int) -> Expression:
     equal = next(row for row in procs_named("int4eq"))
     return Call(equal.oid, (ColumnRef(which, oids.INT4), Const(place, oids.INT4)), oids.BOOL, name="int4eq")
-
-
-def _insert(scope: Scope, relation: Node, clause: Node, rows: Relation) -> Insert:
-    """The INSERT of a clause: one row of VALUES for each of the rows."""
-    statement = {"relation": relation, "override": clause.get("override", "OVERRIDING_NOT_SET")}
-    if "targetList" in clause:
-        statement["cols"] = clause["targetList"]
-    if "values" in clause:
-        lists = [{"List": {"items": clause["values"]}}]
-        statement["selectStmt"] = {"SelectStmt": {"valuesLists": lists, "op": "SETOP_NONE"}}
-    bound = bind_insert(scope, statement)
-    return replace(bound, source=_for_each(scope, bound.source, rows))
 
 
 def _for_each(scope: Scope, source: Relation, rows: Relation) -> Relation:
@@ -191,33 +281,20 @@ def _for_each(scope: Scope, source: Relation, rows: Relation) -> Relation:
     return Project(rows, tuple(zip(source.columns, source.rows[0], strict=True)))
 
 
-def _update(
-    scope: Scope, table: Table, item: TableItem, clause: Node, rows: Relation, key: ColumnId, old: dict[int, ColumnId]
-) -> Update:
-    assignments = bind_set_clause(scope, table, clause["targetList"], item.alias or "")
-    for attnum, _ in assignments:
-        scope.shared.env.needs.column(table.id, attnum, "w")
-    row = new_row(scope.shared, table)
-    parts = bind_parts(scope.shared, table, row)
-    return Update(
-        table,
-        rows,
-        key,
-        old,
-        assignments,
-        row,
-        parts.generated,
-        parts.checks,
-        parts.index_expressions,
-        parts.index_predicates,
-        tests=new_rows(scope, table, open_row(scope, table, item.alias or "", row), "w", returned=True),
-        met=existing_row(scope, table, Visible(item.alias, item.columns, item), "w", "target"),
-    )
+def _over(change: _Change, pairs: tuple[tuple[ColumnId, ColumnId], ...]) -> _Change:
+    """A change with the columns of the rows that it reads, which are known when all clauses are bound."""
+    carried: tuple[ColumnId, ...] = ()
+    if isinstance(change, Insert):
+        returned = references(change.returning_expressions)
+        carried = tuple(column for column, _ in pairs if column in returned)
+        change = replace(change, source_columns=(*change.source_columns, *carried))
 
+    def reading(source: Relation) -> Relation:
+        if isinstance(source, CteScan):
+            return replace(source, columns=pairs)
+        if isinstance(source, Project):
+            return Project(reading(source.input), (*source.outputs, *((one, ColumnRef(one, 0)) for one in carried)))
+        assert isinstance(source, Filter), "made by `bind_merge`"
+        return replace(source, input=reading(source.input))
 
-def _reading(source: Relation, pairs: tuple[tuple[ColumnId, ColumnId], ...]) -> Relation:
-    """A change's source with the columns of the rows that it reads, which are known when all clauses are bound."""
-    if isinstance(source, CteScan):
-        return replace(source, columns=pairs)
-    assert isinstance(source, Project | Filter), "made by `bind_merge`"
-    return replace(source, input=_reading(source.input, pairs))
+    return replace(change, source=reading(change.source))

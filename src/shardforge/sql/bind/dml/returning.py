@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from typing import Any, Final
+
 from shardforge.errors import QueryError
 from shardforge.sql.bind.dml.view_columns import rules_due
 from shardforge.sql.bind.dml.view_targets import ChangeTarget, target_of
+from shardforge.sql.bind.expressions.columns import find_relation
 from shardforge.sql.bind.expressions.rows import fields_of
 from shardforge.sql.bind.query.from_clause import lookup_relation
 from shardforge.sql.bind.query.targets import bind_targets, resolve_unknown_targets
-from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.tree import ColumnRef, Expression, OutputColumn
+from shardforge.sql.bind.scope import Node, Scope, Visible
+from shardforge.sql.bind.tree import ColumnRef, Const, Expression, OutputColumn
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.types import oids
+
+NEVER: Final = Const(False, oids.BOOL)
 
 
 def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
@@ -51,8 +57,61 @@ def _not_rewritten(scope: Scope, rules: list[Rule]) -> QueryError:
     return scope.shared.error(f"{what} rules are not supported for data-modifying statements in WITH", "0A000")
 
 
-def bind_returning(scope: Scope, node: Node) -> tuple[tuple[OutputColumn, ...], tuple[Expression, ...]]:
-    """(output columns, their expressions) of a RETURNING list."""
+def optional_row(scope: Scope, row: Visible, present: Expression = NEVER) -> Visible:
+    """A row whose columns are NULL unless it is `present`."""
+    made = replace(row, present=present)
+    with scope.shared.env.needs.none():  # rights are asked for the columns that the statement names
+        values = [
+            Const(None, c.type, c.typmod)
+            if present is NEVER
+            else scope.if_present(made, scope, scope.use(c, scope, None))
+            for c in row.columns
+        ]
+    made.columns = [
+        replace(column, id=None, source=None, expression=value)
+        for column, value in zip(row.columns, values, strict=True)
+    ]
+    return made
+
+
+def row_aliases(scope: Scope, node: Node) -> dict[str, str]:
+    """The names by which a RETURNING reads the rows "old" and "new", if it does. Raises: 42601, 42712.
+
+    A table or a routine's variable that is called `old` or `new` keeps its name.
+    """
+    aliases: dict[str, str] = {}
+    for option in (item["ReturningOption"] for item in node.get("options", [])):
+        side, name, at = option["option"].removeprefix("RETURNING_OPTION_"), option["value"], option.get("location")
+        if side.lower() in aliases:
+            raise scope.shared.error(f"{side} cannot be specified multiple times", "42601", at)
+        if name in aliases.values() or find_relation(scope, None, name, at):
+            raise scope.shared.error(f'table name "{name}" specified more than once', "42712", at)
+        aliases[side.lower()] = name
+    variables = scope.shared.env.variables
+    for side in ("old", "new"):
+        meant = side not in (*aliases, *aliases.values()) and _mentions(node["exprs"], side)
+        if meant and not find_relation(scope, None, side, None) and not (variables and variables.find([side])):
+            aliases[side] = side
+    return aliases
+
+
+def _mentions(node: Any, name: str) -> bool:
+    """Whether a column reference in a parse tree begins with the name."""
+    if isinstance(node, dict) and "ColumnRef" in node:
+        return bool(node["ColumnRef"]["fields"][0].get("String", {}).get("sval") == name)
+    below = node.values() if isinstance(node, dict) else node if isinstance(node, list) else ()
+    return any(_mentions(part, name) for part in below)
+
+
+def bind_returning(
+    scope: Scope, node: Node, *, old: Visible | None = None, new: Visible | None = None
+) -> tuple[tuple[OutputColumn, ...], tuple[Expression, ...]]:
+    """(output columns, their expressions) of a RETURNING list, over the row before the change and after it."""
+    either = new or old
+    assert either is not None, "a change has one of them"
+    for side, alias in row_aliases(scope, node).items():
+        row = (old if side == "old" else new) or optional_row(scope, either)
+        scope.namespace = [*scope.namespace, replace(row, alias=alias, unqualified=False)]
     targets = bind_targets(scope, node["exprs"], "returning")
     resolve_unknown_targets(scope, targets)
     outputs: list[OutputColumn] = []

@@ -6,7 +6,6 @@ Source: PostgreSQL 15, src/backend/parser/analyze.c (transformUpdateStmt, transf
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
 
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.dml.returning import bind_returning, open_target
@@ -33,17 +32,14 @@ from shardforge.sql.bind.tree import (
     Update,
 )
 
-_COMMANDS: Final = {"UPDATE": "w", "DELETE": "d"}
 
-
-def _open(
-    scope: Scope, node: Node, verb: str, *, reads: bool
+def open_rows(
+    scope: Scope, target: ChangeTarget, node: Node, commands: str
 ) -> tuple[ChangeTarget, RangeItem, Visible, list[ViewCondition]]:
     """(the target, its rows in FROM, how the statement sees them, what views ask of them).
 
-    `reads`: whether the statement looks at columns, and so takes the right to SELECT them.
+    The policies for `commands` choose the rows. A statement that looks at columns has 'r' among them.
     """
-    target = open_target(scope, node, verb)
     item: RangeItem
     if target.triggered is None:
         # ONLY before a view's name says nothing.
@@ -57,7 +53,7 @@ def _open(
     row = Visible(target.alias, item.columns, item)
     if isinstance(item, TableItem):
         with as_reader_of(scope, target.views):
-            item.policies = visible_rows(scope, target.table, row, _COMMANDS[verb] + "r" * reads)
+            item.policies = visible_rows(scope, target.table, row, commands)
     conditions = target.conditions(scope, row)
     visible = target.shown(scope, row)
     scope.namespace = [visible, revealed(row)] if "reveals" in node else [visible]
@@ -82,7 +78,7 @@ def _bind_others(scope: Scope, target: Visible, items: list[Node]) -> RangeItem:
     return whole
 
 
-def _all_columns(scope: Scope, item: RangeItem) -> dict[int, ColumnId]:
+def all_columns(scope: Scope, item: RangeItem) -> dict[int, ColumnId]:
     """Every stored column asked for: attnum -> id."""
     found = {}
     with scope.shared.env.needs.none():
@@ -110,13 +106,14 @@ def bind_update(scope: Scope, node: Node) -> Update:
     shared = scope.shared
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
     reads = names_columns([node.get(clause) for clause in ("whereClause", "returningClause", "targetList")])
-    target, item, visible, conditions = _open(scope, node["relation"], "UPDATE", reads=reads)
+    target = open_target(scope, node["relation"], "UPDATE")
+    target, item, visible, conditions = open_rows(scope, target, node["relation"], "w" + "r" * reads)
     table = target.table
     source: RangeItem = item
     if "fromClause" in node:
         source = _bind_others(scope, visible, node["fromClause"])
     where = _where(scope, node)
-    old = _all_columns(scope, item)
+    old = all_columns(scope, item)
     target.check_written((entry["ResTarget"]["name"] for entry in node["targetList"]), "UPDATE")
     assignments = bind_set_clause(scope, target.assigned(), node["targetList"], target.alias)
     target.note(scope, [attnum for attnum, _ in assignments], "w")
@@ -128,7 +125,7 @@ def bind_update(scope: Scope, node: Node) -> Update:
     if "returningClause" in node:
         others = scope.namespace[1:]
         scope.namespace = [target.shown(scope, open_returned(scope, table, target.alias, row)), *others]
-        outputs, expressions = bind_returning(scope, node["returningClause"])
+        outputs, expressions = bind_returning(scope, node["returningClause"], old=visible, new=scope.namespace[0])
     target.note_reads(scope)
     key = None if target.triggered else key_of(scope, item)
     with as_reader_of(scope, target.views):
@@ -155,18 +152,19 @@ def bind_delete(scope: Scope, node: Node) -> Delete:
     """A DeleteStmt node. `scope` is a fresh level."""
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
     reads = names_columns([node.get(clause) for clause in ("whereClause", "returningClause")])
-    target, item, visible, conditions = _open(scope, node["relation"], "DELETE", reads=reads)
+    target = open_target(scope, node["relation"], "DELETE")
+    target, item, visible, conditions = open_rows(scope, target, node["relation"], "d" + "r" * reads)
     table = target.table
     source: RangeItem = item
     if "usingClause" in node:
         source = _bind_others(scope, visible, node["usingClause"])
     where = _where(scope, node)
-    row = _all_columns(scope, item)
+    row = all_columns(scope, item)
     index_expressions, index_predicates = bind_index_parts(scope.shared, table, row)
     outputs: tuple[OutputColumn, ...] | None = None
     expressions: tuple[Expression, ...] = ()
     if "returningClause" in node:
-        outputs, expressions = bind_returning(scope, node["returningClause"])
+        outputs, expressions = bind_returning(scope, node["returningClause"], old=visible)
     target.note_reads(scope)
     key = None if target.triggered else key_of(scope, item)
     return Delete(

@@ -288,7 +288,7 @@ def column_of(scope: Scope, home: Scope, visible: Visible, name: str, location: 
     if found is not None:
         return scope.use(found, home, location)
     if name in SYSTEM_COLUMNS and _is_stored(visible.item):
-        return _system_of(scope, home, visible.item, name, location)
+        return scope.if_present(visible, home, _system_of(scope, home, visible.item, name, location))
     return None
 
 
@@ -372,7 +372,7 @@ def whole_row(scope: Scope, home: Scope, visible: Visible, location: int | None)
         visible.row_type or item.row_type or oids.RECORD,
     )
     if not item.nullable:
-        return row
+        return scope.if_present(visible, home, row)
     if isinstance(item, JoinItem):
         raise scope.shared.unsupported("a whole-row reference to a join on the nullable side of another", location)
     key = scope.use(item.presence(), home, location)

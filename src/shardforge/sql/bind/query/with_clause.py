@@ -14,26 +14,22 @@ from shardforge.sql.bind.query.select import bind_query, bind_simple
 from shardforge.sql.bind.query.set_operations import Branch
 from shardforge.sql.bind.scope import CteEntry, Node, Scope
 from shardforge.sql.bind.tree import (
+    Change,
     Cte,
-    Delete,
     Expression,
-    Insert,
     OutputColumn,
     Query,
     Relation,
-    Update,
     With,
 )
 
-_CHANGES = ("InsertStmt", "UpdateStmt", "DeleteStmt")
+_CHANGES = ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
 
 
 def wrap_with(entries: list[CteEntry], body: Relation) -> Relation:
     """`body` under the WITH queries that it needs: those used, and those that change data."""
     ctes = tuple(
-        entry.cte
-        for entry in entries
-        if entry.cte is not None and (entry.used or isinstance(entry.cte.query, (Insert, Update, Delete)))
+        entry.cte for entry in entries if entry.cte is not None and (entry.used or isinstance(entry.cte.query, Change))
     )
     return With(ctes, body) if ctes else body
 

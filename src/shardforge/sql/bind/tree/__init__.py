@@ -13,6 +13,7 @@ Source: PostgreSQL 15, src/include/nodes/primnodes.h for the expression kinds; c
 
 from shardforge.sql.bind.tree.changes import (
     BoundStatement,
+    Change,
     ConflictClause,
     Delete,
     Insert,
@@ -98,6 +99,7 @@ __all__ = [
     "BoundStatement",
     "Call",
     "Case",
+    "Change",
     "Coalesce",
     "Collated",
     "CollatedCall",

@@ -44,6 +44,8 @@ class ConflictClause:
     """The tests of the row in the table, over `existing`."""
     updated: tuple[RowTest, ...] = ()
     """The tests of the row that DO UPDATE makes, over the statement's `row`."""
+    replaced: Mapping[int, ColumnId] = field(default_factory=dict)
+    """The ids under which RETURNING reads the row that DO UPDATE has replaced; empty if it does not."""
 
 
 @tree_node
@@ -52,6 +54,8 @@ class Insert:
 
     `defaults` holds an expression for each column not in `targets` that has one (generated ones are in `generated`,
     over `row` ids). RETURNING is over `row`: attnum -> column id of the stored row.
+    In a MERGE, further `source_columns` bring what RETURNING reads of the source.
+    A COPY with the option DEFAULT has `defaults` for its `targets` too.
     """
 
     table: Table
@@ -134,9 +138,11 @@ class Merge:
     """The place of each change's clause."""
     changing: tuple[int, ...]
     """The places of the clauses that update or delete."""
-    returning: None = None
+    returning: tuple[OutputColumn, ...] | None = None
+    """Each change gives such columns."""
 
 
-BoundStatement: TypeAlias = Query | Insert | Update | Delete | Merge
+Change: TypeAlias = Insert | Update | Delete | Merge
+BoundStatement: TypeAlias = Query | Change
 """A statement with data; a With of data-modifying CTEs is a Query whose root is a With. Sequences are reached by
 functions (nextval), not by nodes."""

@@ -11,7 +11,7 @@ from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.relations import VirtualTable
 
 if TYPE_CHECKING:
-    from shardforge.sql.bind.tree.changes import Delete, Insert, Update
+    from shardforge.sql.bind.tree.changes import Delete, Insert, Merge, Update
 
 
 @tree_node
@@ -228,7 +228,7 @@ class Cte:
 
     name: int
     label: str
-    query: Relation | Insert | Update | Delete
+    query: Relation | Insert | Update | Delete | Merge
     columns: tuple[ColumnId, ...]
     recursive: tuple[Relation, Relation, bool] | None = None
     types: tuple[int, ...] = ()

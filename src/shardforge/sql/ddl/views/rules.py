@@ -108,6 +108,8 @@ def _check(relation: Relation, actions: list[Node], *, conditional: bool, instea
         kind = next(iter(action))
         if kind == "SelectStmt" and ("valuesLists" in action[kind] or action[kind]["op"] != "SETOP_NONE"):
             raise unsupported("VALUES, UNION, INTERSECT or EXCEPT as the action of a rule")
+        if "options" in action[kind].get("returningClause", ()):
+            raise unsupported("RETURNING WITH in the action of a rule")
         if kind == "NotifyStmt" and conditional:
             message = "rules with WHERE conditions can only have SELECT, INSERT, UPDATE, or DELETE actions"
             raise QueryError(message, "42P17")

@@ -5,23 +5,19 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from shardforge.sql.execute.dml.insert import Insert
-from shardforge.sql.execute.dml.instead import through_triggers
+from shardforge.sql.execute.dml.instead import ThroughTriggers, through_triggers
 from shardforge.sql.execute.dml.table_change import TableOperator
 from shardforge.sql.execute.dml.update import Delete, Update
-from shardforge.sql.execute.operators import Change
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 
-def compile_change(node: nodes.Modification, compiler: Compiler) -> Change:
+def compile_change(node: nodes.Modification, compiler: Compiler) -> TableOperator | ThroughTriggers:
     """The operator of an INSERT, UPDATE or DELETE."""
-    return through_triggers(node, compiler) if node.change.table.is_view else table_change(node, compiler)
-
-
-def table_change(node: nodes.Modification, compiler: Compiler) -> TableOperator:
-    """The operator of a change of a table."""
+    if node.change.table.is_view:
+        return through_triggers(node, compiler)
     if isinstance(node, nodes.Insert):
         return Insert(node, compiler)
     if isinstance(node, nodes.Update):

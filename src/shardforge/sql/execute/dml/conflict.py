@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.dml.arbiters import NO_ARBITER
+from shardforge.sql.bind.query.from_items import PRESENT
 from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.execute.constraints.exclusions import Exclusion
 from shardforge.sql.execute.constraints.row_security import RowTests, RowValues, tests_of
@@ -151,6 +152,8 @@ class Conflict:
         if 0 in clause.existing:
             layout[clause.existing[0]] = 2 * width
         layout |= {column: width + position[attnum] for attnum, column in clause.excluded.items() if attnum in position}
+        self.replaced = [clause.replaced[one] for one in (*target.writer.attnums, PRESENT)] if clause.replaced else []
+        """The columns behind the source's in which RETURNING finds the row that was replaced."""
         self._places = [position[attnum] for attnum, _ in clause.assignments or ()]
         self._where = None if node.where is None else RowValues(node.where, layout, compiler)
         self._values = None if node.assigned is None else RowValues(node.assigned, layout, compiler)
@@ -177,8 +180,14 @@ class Conflict:
             found = self._arbiters[partition] = _Arbiters(self._clause, self._target, partition)
         return found
 
+    def _beside(self, source: Row, old: Row | None) -> Row:
+        """What RETURNING sees beside a stored row: its source row, `replaced`, and xmax."""
+        if not self.replaced:
+            return (*source, 0 if old is None else 1)
+        return (*source, *[None] * len(self.replaced), 0) if old is None else (*source, *old, True, 1)
+
     async def insert(self, rows: Sequence[Row], sources: Sequence[Row], run: Run) -> list[tuple[Row, Row]]:
-        """(stored row, source row and xmax) of every proposed row that was inserted or has updated another."""
+        """(stored row, what is `_beside` it) of every proposed row that was inserted or has updated another."""
         updater = self.updater
         found = [self._arbiters_of(row, run) for row in rows]
         wanted = [arbiters.keys(row, run) for arbiters, row in zip(found, rows, strict=True)]
@@ -188,7 +197,7 @@ class Conflict:
         if self._are_apart and len(rows) > ORDERED_ROWS_MAX:
             stored = await self._together(rows, wanted, taken, touched, run)
             if stored is not None:
-                return [(row, (*sources[offset], xmax)) for offset, row, xmax in stored]
+                return [(row, self._beside(sources[offset], old)) for offset, row, old in stored]
         inserted: set[bytes] = set()
         for offset, (row, source, arbiters, own) in enumerate(zip(rows, sources, found, wanted, strict=True)):
             stale = offset > 0 and (updater is not None or not inserted.isdisjoint(own))
@@ -199,14 +208,14 @@ class Conflict:
                 arbiters.refuse_deferrable()
                 touched.update(await self._inserter.store([row], run))
                 inserted.update(own)
-                done.append((row, (*source, 0)))
+                done.append((row, self._beside(source, None)))
             elif updater is not None:
                 if existing in touched or existing in (run.written or ()):
                     raise _affected_twice()
-                updated = await self._update(updater, arbiters, existing, row, run)
+                old, updated = await self._update(updater, arbiters, existing, row, run)
                 if updated is not None:
                     touched.add(arbiters.row_key(updated))
-                    done.append((updated, (*source, 1)))
+                    done.append((updated, self._beside(source, old)))
         return done
 
     async def _together(
@@ -216,8 +225,8 @@ class Conflict:
         taken: dict[bytes, bytes],
         touched: set[bytes],
         run: Run,
-    ) -> list[tuple[int, Row, int]] | None:
-        """Insert all new rows, and then update the others: (offset, stored row, xmax) in the order of the rows.
+    ) -> list[tuple[int, Row, Row | None]] | None:
+        """Insert all new rows, and then update the others: (offset, stored row, old row) in the order of the rows.
 
         None, and nothing is written, where one row depends on another or an update fails: they go one by one then.
         """
@@ -246,8 +255,8 @@ class Conflict:
         if updater is not None and changes:
             await self._target.update(changes, updater.assigned, run)
             touched.update([change.key for change in changes])
-        stored = [(offset, rows[offset], 0) for offset in new]
-        stored += [(met[change.key], change.new or (), 1) for change in changes]
+        stored: list[tuple[int, Row, Row | None]] = [(offset, rows[offset], None) for offset in new]
+        stored += [(met[change.key], change.new or (), change.old) for change in changes]
         return sorted(stored, key=itemgetter(0))
 
     async def _changes(
@@ -297,7 +306,10 @@ class Conflict:
         held = await run.transaction.lock(keys, strength, WaitPolicy.PROPOSE)
         return {lock.key: lock.value for lock in held if lock.value is not None}
 
-    async def _update(self, updater: Updater, arbiters: _Arbiters, key: bytes, proposed: Row, run: Run) -> Row | None:
+    async def _update(
+        self, updater: Updater, arbiters: _Arbiters, key: bytes, proposed: Row, run: Run
+    ) -> tuple[Row, Row | None]:
+        """The row that was met, and the one that has replaced it."""
         assert self._values is not None, "it is DO UPDATE"
         [held] = await run.transaction.lock([key], LockStrength.NO_KEY_UPDATE, WaitPolicy.BLOCK)
         if held.value is None:
@@ -308,11 +320,11 @@ class Conflict:
         old = arbiters.decode(held.value)
         combined = [(*old, *proposed, key)]
         if self._where is not None and not await self._holds(self._where, combined, run):
-            return None
+            return old, None
         if self._met is not None:
             await self._met.check(combined, run)
         [assigned] = await self._values.of(combined, run)
-        return await updater.one(Changed(key, old, self._assign(old, assigned)), run)
+        return old, await updater.one(Changed(key, old, self._assign(old, assigned)), run)
 
     async def _holds(self, where: RowValues, combined: Sequence[Row], run: Run) -> bool:
         """Whether the WHERE of DO UPDATE holds."""

@@ -37,6 +37,25 @@ _LISTS: Final = (nodes.Project, nodes.ValuesScan, nodes.FunctionScan)
 """The sources of long VALUES and of unnest(). Only their last batch is not full."""
 
 
+USE_DEFAULT: Final = object()
+"""The value that COPY gives for a field with its DEFAULT marker."""
+
+
+class DefaultMarkers:
+    """Puts the defaults of columns in the place of `USE_DEFAULT`."""
+
+    def __init__(self, statement: tree.Insert) -> None:
+        self.defaults = {
+            statement.targets.index(attnum): compile_expression(value, {})
+            for attnum, value in statement.defaults
+            if attnum in statement.targets
+        }
+
+    def filled(self, source: Row, run: Run) -> Row:
+        """A source row without markers."""
+        return tuple([self.defaults[at]((), run) if one is USE_DEFAULT else one for at, one in enumerate(source)])
+
+
 class RowMaker:
     """Source rows (values of the target columns) -> rows in the stored layout, with defaults and row numbers."""
 
@@ -44,7 +63,8 @@ class RowMaker:
         self._target = target
         table, writer = target.table, target.writer
         places = {attnum: offset for offset, attnum in enumerate(statement.targets)}
-        width = len(statement.targets)
+        width = len(statement.source_columns)
+        self._markers = DefaultMarkers(statement)
         self._defaults: list[Function] = []
         self._default_may_wait = False
         for attnum, expression in statement.defaults:
@@ -82,6 +102,8 @@ class RowMaker:
 
     async def rows(self, sources: Sequence[Row], run: Run) -> Sequence[Row]:
         """The values of each row in the stored order, with defaults and row numbers."""
+        if self._markers.defaults:
+            sources = [self._markers.filled(source, run) for source in sources]
         if self._identical:
             return sources
         pick = self._pick
@@ -133,7 +155,8 @@ class Insert(TableOperator):
         super().__init__(node.columns, [self._inserter] if updater is None else [self._inserter, updater])
         self._source = compiler.compile(node.source)
         self._maker = RowMaker(statement, target)
-        layout = result_layout(statement.row, target.writer.position, self._source.columns)
+        replaced = () if self._conflict is None else self._conflict.replaced
+        layout = result_layout(statement.row, target.writer.position, (*self._source.columns, *replaced))
         self._returning = Returning(node, layout, compiler, target) if statement.returning is not None else None
         self.fires = self._inserter.in_turn
         """Whether triggers may change or skip rows."""

@@ -13,6 +13,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.constraints.basic import shown_row
 from shardforge.sql.execute.constraints.row_security import tests_of
 from shardforge.sql.execute.context import Row, Run, portions
+from shardforge.sql.execute.dml.insert import DefaultMarkers
 from shardforge.sql.execute.dml.returning import Returning, result_layout
 from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE, Triggers, triggers_of
@@ -29,7 +30,7 @@ class ThroughTriggers(Change):
 
     def __init__(self, node: nodes.Modification, operation: str, compiler: Compiler) -> None:
         super().__init__(node.columns)
-        self._operation = operation
+        self.operation = operation
         self._table = node.change.table
         self._source = compiler.compile(node.source)
         self._position = stored_positions(self._table)
@@ -48,22 +49,27 @@ class ThroughTriggers(Change):
 
     async def begin(self, run: Run) -> None:
         """Fire the BEFORE STATEMENT triggers."""
-        await self.triggers.begin(self._operation, run, self._assigned)
+        await self.triggers.begin(self.operation, run, self._assigned)
 
     async def end(self, run: Run) -> None:
         """Queue the AFTER STATEMENT triggers."""
-        await self.triggers.end(self._operation, run, self._assigned)
+        await self.triggers.end(self.operation, run, self._assigned)
 
     async def change(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows the triggers have changed, the RETURNING rows)."""
         await self.begin(run)
+        changed = await self.change_rows(run)
+        await self.end(run)
+        return changed
+
+    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
+        """As `change`, without the statement's triggers."""
         count, result = 0, []
         for portion in portions(await self._source.all_rows(run)):
             done, rows = await self.pass_on(portion, run)
             count += done
             result += rows
             await run.changed()
-        await self.end(run)
         return count, result
 
     async def pass_on(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
@@ -71,7 +77,7 @@ class ThroughTriggers(Change):
         combined: list[Row] = []
         for source in sources:
             old, new = await self._row(source, run)
-            row = await self.triggers.instead(self._operation, old, new, run)
+            row = await self.triggers.instead(self.operation, old, new, run)
             if row is not None:
                 if self._options is not None:
                     await self._options.check([row], run)
@@ -91,6 +97,7 @@ class InsertThroughTriggers(ThroughTriggers):
         super().__init__(node, INSERT, compiler)
         statement = node.statement
         self._places = [self._position[attnum] for attnum in statement.targets]
+        self._markers = DefaultMarkers(statement)
         self._defaults = [
             (self._position[attnum], compile_expression(value, {}))
             for attnum, value in statement.defaults
@@ -107,7 +114,7 @@ class InsertThroughTriggers(ThroughTriggers):
 
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
         values: list[Any] = [None] * len(self._position)
-        for place, value in zip(self._places, source, strict=True):
+        for place, value in zip(self._places, self._markers.filled(source, run), strict=False):  # MERGE may bring more
             values[place] = value
         for place, default in self._defaults:
             values[place] = default((), run)

@@ -2,7 +2,8 @@
 
 The target's rows are locked before the first change. A row of the target that two rows of the source would change is an
 error. All changes see the rows as they were when the statement began, as those of WITH do.
-The clauses change their rows one clause after the other; where triggers fire, the rows keep the order of the source.
+The clauses change their rows one clause after the other.
+Where triggers fire or RETURNING shows it, the rows keep the order of the source.
 """
 
 from __future__ import annotations
@@ -19,10 +20,13 @@ from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.ctes import CteOperator, CteRows, rows_of
+from shardforge.sql.execute.dml.instead import ThroughTriggers
+from shardforge.sql.execute.dml.modifiers import Modifier
 from shardforge.sql.execute.dml.table_change import TableOperator
 from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE
 from shardforge.sql.execute.dml.update import Update
 from shardforge.sql.execute.locking import Restart
+from shardforge.sql.execute.operators import Change
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -30,17 +34,26 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 
-class Merge(TableOperator):
-    """MERGE; `run.memo[self]` is the number of rows."""
+class Merge(Change):
+    """MERGE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
 
-    def __init__(self, node: nodes.Merge, compiler: Compiler, changes: Sequence[TableOperator]) -> None:
-        by_operation = {modifier.operation: modifier for change in changes for modifier in change.modifiers}
-        super().__init__(node.columns, [by_operation[one] for one in (INSERT, UPDATE, DELETE) if one in by_operation])
+    def __init__(
+        self, node: nodes.Merge, compiler: Compiler, changes: Sequence[TableOperator | ThroughTriggers]
+    ) -> None:
+        super().__init__(node.columns)
+        parts: list[Modifier | ThroughTriggers] = []
+        for change in changes:
+            parts += change.modifiers if isinstance(change, TableOperator) else [change]
+        by_operation = {part.operation: part for part in parts}
+        self._announced = [by_operation[one] for one in (INSERT, UPDATE, DELETE) if one in by_operation]
+        """The statement triggers of each operation fire once."""
         updaters = [change.updater for change in changes if isinstance(change, Update)]
         for updater in updaters:  # UPDATE OF is about the columns of all clauses
             updater.assign(frozenset().union(*(other.assigned for other in updaters)))
             updater.captures_moves = False
-        self._in_order = any(modifier.target.fires for modifier in self.modifiers)
+        self._in_order = bool(node.columns) or any(
+            isinstance(one, ThroughTriggers) or one.target.fires for one in parts
+        )
         merged = node.merged
         plan = compiler.compile(merged.plan)
         self._merged = CteOperator(merged.name, plan, None, merged.union_all, merged.types, modifies=False)
@@ -48,25 +61,36 @@ class Merge(TableOperator):
         self._changing = node.changing
         self._changes = dict(zip(node.places, changes, strict=True))
 
-    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
-        """(how many rows were inserted, updated or deleted, nothing)."""
+    async def change(self, run: Run) -> tuple[int, list[Row]]:
+        """(how many rows were inserted, updated or deleted, the RETURNING rows)."""
+        for part in self._announced:
+            await part.begin(run)
+        changed = await self._change_rows(run)
+        for part in reversed(self._announced):
+            await part.end(run)
+        return changed
+
+    async def _change_rows(self, run: Run) -> tuple[int, list[Row]]:
         with closing(CteRows(self._merged, run)) as rows:
             run.memo[self._merged.name] = rows
             run.ctes.pop(self._merged.name, None)
             await self._lock(run)
             if self._in_order:
-                return await self._change_in_order(run), []
+                return await self._change_in_order(run)
             return sum([(await change.change_rows(run))[0] for change in self._changes.values()]), []
 
-    async def _change_in_order(self, run: Run) -> int:
+    async def _change_in_order(self, run: Run) -> tuple[int, list[Row]]:
         """Give the clauses their rows as the source has them."""
         name, count = self._merged.name, 0
+        result: list[Row] = Pile()
         for batch in await rows_of(run, name):
             for place, rows in groupby(batch, itemgetter(self._which)):
                 if place in self._changes:
                     run.ctes[name] = [list(rows)]
-                    count += (await self._changes[place].change_rows(run))[0]
-        return count
+                    done, returned = await self._changes[place].change_rows(run)
+                    count += done
+                    result += returned
+        return count, result
 
     async def _lock(self, run: Run) -> None:
         """Lock the rows that will change. Raises: Restart, and 21000 for one that would change twice."""

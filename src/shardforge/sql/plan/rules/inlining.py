@@ -23,7 +23,7 @@ def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
     inlined: dict[int, Relation] = {}
 
     def change(node: Any) -> Any:
-        if isinstance(node, tree.Insert | tree.Update | tree.Delete):  # it is planned as a statement of its own
+        if isinstance(node, tree.Change):  # it is planned as a statement of its own
             return node
         if isinstance(node, tree.CteScan) and node.name in inlined:
             return tree.Project(inlined[node.name], tuple((own, tree.ColumnRef(c, 0)) for own, c in node.columns))
@@ -39,9 +39,7 @@ def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
         body = walk.transformed(node.body, change)
         return replace(node, ctes=tuple(kept), body=body) if kept else body
 
-    in_changes = _readers(
-        tuple(n for n in walk.nodes(relation) if isinstance(n, tree.Insert | tree.Update | tree.Delete))
-    )
+    in_changes = _readers(tuple(n for n in walk.nodes(relation) if isinstance(n, tree.Change)))
     return walk.transformed(relation, change)
 
 

@@ -69,7 +69,7 @@ class _Raising:
         """Any part of a tree after the rule. A relation keeps its columns."""
 
         def change(node: Any) -> Any:
-            if isinstance(node, tree.Insert | tree.Update | tree.Delete):  # it is planned as a statement of its own
+            if isinstance(node, tree.Change):  # it is planned as a statement of its own
                 return node
             return self._over(node, nullable=False)[0] if isinstance(node, _COMPUTING) else None
 

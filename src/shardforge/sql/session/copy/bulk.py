@@ -64,6 +64,8 @@ def fits(into: Insertion) -> bool:
         or form.encoding != UTF8
         or form.force_null
         or form.force_not_null
+        or form.default is not None
+        or form.on_error is not None
         or (form.csv and form.escape != form.quote)
         or table.query is not None
         or table.partitioning is not None

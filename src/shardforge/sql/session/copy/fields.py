@@ -11,7 +11,7 @@ from collections.abc import Callable
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import joined
 from shardforge.sql.bulk.escapes import has_numbers, unescaped, unescaped_bytes
-from shardforge.sql.session.copy.format import CopyFormat, Field
+from shardforge.sql.session.copy.format import DEFAULT_FIELD, CopyFormat, Field
 from shardforge.sql.session.copy.lines import bad_format
 from shardforge.sql.session.copy.long import converted, portions, stretch_end
 from shardforge.sql.types.encodings import decode
@@ -29,6 +29,8 @@ def field_reader(form: CopyFormat) -> FieldReader:
 
 def _text_reader(form: CopyFormat) -> FieldReader:
     delimiter, null = form.delimiter, form.null
+    markers: dict[str, Field] = {null: None} if form.default is None else {null: None, form.default: DEFAULT_FIELD}
+    lengths = set(map(len, markers))
     escaped_delimiter = "\\" + delimiter
     mark = re.escape(delimiter)
     one = rf"[^\\{mark}]*+(?:\\.?[^\\{mark}]*+)*+"
@@ -39,8 +41,8 @@ def _text_reader(form: CopyFormat) -> FieldReader:
         start = 0
         while True:
             end = stretch_end(alone, line, start, "\\")
-            is_null = end - start == len(null) and line.startswith(null, start)
-            fields.append(None if is_null else _unescaped(line, start, end))
+            raw = line[start:end] if end - start in lengths else None
+            fields.append(markers[raw] if raw in markers else _unescaped(line, start, end))
             if end == len(line):
                 return fields
             start = end + 1
@@ -54,7 +56,7 @@ def _text_reader(form: CopyFormat) -> FieldReader:
         raw = field.findall(line) if escaped_delimiter in line else line.split(delimiter)
         return [None if f == null else unescaped(f) if "\\" in f else f for f in raw]
 
-    return read
+    return read if form.default is None else read_long
 
 
 def _unescaped(line: str, start: int, end: int) -> str:
@@ -150,4 +152,9 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
             for i, (text, quoted) in enumerate(found)
         ]
 
-    return read
+    def read_with_defaults(line: str) -> list[Field]:
+        found = careful_long(line)
+        pairs = zip(found, settled(found), strict=True)
+        return [DEFAULT_FIELD if raw == (form.default, False) else field for raw, field in pairs]
+
+    return read if form.default is None else read_with_defaults

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
@@ -16,6 +16,15 @@ from shardforge.sql.types.encodings import UTF8, encode
 _TO_TEXT = str.maketrans({"\\": "\\\\", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"})
 
 Field = str | None
+DEFAULT_FIELD: Final = "\0"
+"""What is read for the DEFAULT marker. No text has this character."""
+
+
+class OnError(NamedTuple):
+    """ON_ERROR ignore, with its REJECT_LIMIT (0: none) and LOG_VERBOSITY."""
+
+    limit: int
+    verbosity: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +51,9 @@ class CopyFormat:
     """How the lines of a COPY FROM end, where that is known before they are read."""
     tuples_only: bool = False
     """Whether the header of a binary COPY FROM has been read already."""
+    default: str | None = None
+    """The marker of a field that gets the default of its column."""
+    on_error: OnError | None = None
 
 
 OF_COLUMNS: Final = CopyFormat(csv=True, delimiter=",", null="")

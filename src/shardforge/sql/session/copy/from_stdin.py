@@ -6,15 +6,19 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.scheduler.yielding import yield_now
+from shardforge.scheduler.yielding import each, yield_now
 from shardforge.sql.bulk.messages import Encoded
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.dml.insert import USE_DEFAULT
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.plan import nodes
 from shardforge.sql.session.copy.binary import BinaryReader, checked
 from shardforge.sql.session.copy.fields import field_reader
-from shardforge.sql.session.copy.format import CopyFormat
+from shardforge.sql.session.copy.format import DEFAULT_FIELD, CopyFormat
 from shardforge.sql.session.copy.lines import LineReader, bad_format
+from shardforge.sql.session.copy.skipping import SkippedRows
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import coercion, input_function, receive_function
 from shardforge.txn.bulk.loaded import Source
@@ -47,7 +51,7 @@ class Insertion(NamedTuple):
 class CopyIn:
     """One COPY FROM STDIN: lines are read, made rows and inserted in batches."""
 
-    def __init__(self, into: Insertion) -> None:
+    def __init__(self, into: Insertion, skipped: SkippedRows | None = None) -> None:
         context, executable, table, columns, form, _ = into
         self.columns = len(columns)
         self.binary = form.binary
@@ -61,6 +65,18 @@ class CopyIn:
         self._fields: Callable[[Item], Sequence[Any]] = (
             _itself if form.binary else field_reader(form) if columns else _no_fields
         )
+        self.skipped = skipped
+        root = executable.plan.root
+        assert isinstance(root, nodes.Insert), "a COPY inserts"
+        self._attnums = [column.id for column in columns]
+        self._defaulted = {attnum for attnum, _ in root.statement.defaults}
+        self._domains = {
+            attnum: compile_expression(value, {root.change.row[attnum]: 0})
+            for attnum, value in (root.change.domains if skipped else ())
+        }
+        """The rules of domains, where a row that breaks one is left out."""
+        self._gaps: list[int] = []
+        """The places in `_held` of the lines that were left out."""
         self._header_due = form.header
         self._rows: list[tuple[Any, ...]] = []
         self._held: list[Item] = []
@@ -129,6 +145,8 @@ class CopyIn:
         await self._flush()
         if self._whole is not None:
             await self._executable.finish_rows(self._whole)
+        if self.skipped is not None:
+            self.skipped.report()
         return f"COPY {self._count}"
 
     # ---------------------------------------------------------------- reading
@@ -140,14 +158,14 @@ class CopyIn:
             self._check_header(header)
             self._line += 1 + header.count(self._inner_end())
         try:
-            if not self._read_columns(items):
+            if self._form.default is not None or self._domains or not self._read_columns(items):
                 self._read_rows(items)
             if self._stream.failure is not None:
                 raise self._broken(self._stream.failure)
         except DatabaseError:
             await self._check_held()
             raise
-        if len(self._rows) >= BATCH_ROWS or self._held_bytes >= BATCH_BYTES:
+        if len(self._held) >= BATCH_ROWS or self._held_bytes >= BATCH_BYTES:
             await self._flush()
 
     def _broken(self, failure: QueryError) -> QueryError:
@@ -175,28 +193,52 @@ class CopyIn:
 
     def _read_rows(self, items: Sequence[Item]) -> None:
         """Read fields one by one, for errors to tell which."""
-        for item in items:
+        line, inner = self._line_of(len(self._held) - 1), self._inner_end()
+        for item in each(items):
             place = len(self._held)
+            line += 1 + (item.count(inner) if self._form.csv else 0)
             self._held.append(item)
             try:
                 fields = self._fields(item)
                 if len(fields) > len(self._names):
                     raise bad_format("extra data after last expected column")
+                self._check_markers(fields)
             except QueryError as error:
                 error.context = self._place(place, item)
                 raise
-            values = []
-            for name, field, read in zip(self._names, fields, self._readers, strict=False):
-                try:
-                    values.append(None if field is None else read(field))
-                except QueryError as error:
-                    error.context = self._place(place, field, column=name)
-                    raise
+            values = self._values(fields, line)
+            if values is None:
+                self._gaps.append(place)
+                continue
             if len(values) < len(self._names):
                 missing = bad_format(f'missing data for column "{self._names[len(values)]}"')
                 missing.context = self._place(place, item)
                 raise missing
             self._rows.append(tuple(values))
+
+    def _check_markers(self, fields: Sequence[Any]) -> None:
+        for name, attnum, field in zip(self._names, self._attnums, fields, strict=False):
+            if field is DEFAULT_FIELD and attnum not in self._defaulted:
+                detail = f'Column "{name}" has no default value.'
+                raise QueryError("unexpected default marker in COPY data", "22P04", detail=detail)
+
+    def _values(self, fields: Sequence[Any], line: int) -> list[Any] | None:
+        """The values of a line's fields; None when the line is left out."""
+        values = []
+        for name, attnum, field, read in zip(self._names, self._attnums, fields, self._readers, strict=False):
+            if field is DEFAULT_FIELD:
+                values.append(USE_DEFAULT)
+                continue
+            try:
+                values.append(None if field is None else read(field))
+                if attnum in self._domains:
+                    self._domains[attnum]((values[-1],), Run(self._context, ()))
+            except QueryError as error:
+                error.context = _with_text(f"COPY {self._table}, line {line}, column {name}", field)
+                if self.skipped is None or not self.skipped.skips(error, line, name, field and _cut(field)):
+                    raise
+                return None
+        return values
 
     def _check_header(self, line: str) -> None:
         if not self._form.header_match:
@@ -235,7 +277,7 @@ class CopyIn:
         if rows:
             self._count += await self._executable.insert_rows(self._context, rows, self._blame, self._whole)
         self._line = self._line_of(len(self._held) - 1) if self._held else self._line
-        self._rows, self._held, self._held_bytes = [], [], 0
+        self._rows, self._held, self._gaps, self._held_bytes = [], [], [], 0
 
     async def _check_held(self) -> None:
         """A line that cannot be read ends the COPY, but an earlier one that breaks a rule is told first."""
@@ -243,6 +285,8 @@ class CopyIn:
 
     def _blame(self, offset: int, error: DatabaseError) -> None:
         """Say which line an error is about."""
+        for gap in self._gaps:
+            offset += gap <= offset
         late = error.sqlstate == "23505"  # PostgreSQL has forgotten the line by then, not its number
         error.context = self._place(offset, None if late else self._held[offset])
 
@@ -260,13 +304,14 @@ class CopyIn:
         """The line end inside quotes."""
         return "\n" if isinstance(self._stream, LineReader) and self._stream.eol == "\n" else "\r"
 
-    def _place(self, offset: int, shown: Item = None, *, column: str = "") -> str:
-        """`COPY t, line 2, column a: "x"`, as much of it as is known."""
+    def _place(self, offset: int, shown: Item = None) -> str:
+        """`COPY t, line 2: "x"`, as much of it as is known."""
         before = self._line_of(offset) if offset < len(self._held) else self._line_of(offset - 1) + 1
-        place = f"COPY {self._table}, line {before}"
-        if column:
-            place += f", column {column}"
-        return f'{place}: "{_cut(shown)}"' if isinstance(shown, str) else place
+        return _with_text(f"COPY {self._table}, line {before}", shown)
+
+
+def _with_text(place: str, shown: Item) -> str:
+    return f'{place}: "{_cut(shown)}"' if isinstance(shown, str) else place
 
 
 def _stream_reader(form: CopyFormat, width: int) -> LineReader | BinaryReader:

@@ -11,8 +11,11 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.parse.without_effect import ignored_options
-from shardforge.sql.session.copy.format import CopyFormat
+from shardforge.sql.session.copy.format import CopyFormat, OnError
+from shardforge.sql.types import oids
+from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.encodings import encoding_named
+from shardforge.sql.types.registry import input_function
 
 Node = dict[str, Any]
 
@@ -28,6 +31,10 @@ _KNOWN = ignored_options("COPY") | frozenset(
         "force_not_null",
         "force_null",
         "encoding",
+        "default",
+        "on_error",
+        "reject_limit",
+        "log_verbosity",
     )
 )
 _TRUE, _FALSE = ("true", "on", "1"), ("false", "off", "0")
@@ -56,8 +63,11 @@ def copy_format(node: Node, client_encoding: str) -> CopyFormat:
     if encoding is None:
         raise QueryError('argument to option "encoding" must be a valid encoding name', "22023")
     header = _header(given, is_from=bool(node.get("is_from")))
+    on_error = _on_error(given, is_from=bool(node.get("is_from")))
     if form == "binary":
         _check_binary(given, header)
+        if on_error is not None:
+            raise QueryError("only ON_ERROR STOP is allowed in BINARY mode", "42601")
         return CopyFormat(binary=True, encoding=encoding)
     csv = form == "csv"
     made = CopyFormat(
@@ -69,8 +79,12 @@ def copy_format(node: Node, client_encoding: str) -> CopyFormat:
         quote=_text(given, "quote", '"'),
         escape=_text(given, "escape", _text(given, "quote", '"')),
         encoding=encoding,
+        default=_text(given, "default", "") if "default" in given else None,
+        on_error=on_error,
     )
     _check(made, given, is_from=bool(node.get("is_from")))
+    if made.default is not None:
+        _check_default(made, made.default, is_from=bool(node.get("is_from")))
     return made
 
 
@@ -115,8 +129,42 @@ def _header(given: Mapping[str, Node], *, is_from: bool) -> str:
     return text
 
 
+def _choice(given: Mapping[str, Node], name: str, *choices: str) -> str:
+    """An option that is one of some words; the first is the default."""
+    text = _text(given, name, choices[0])
+    if text.lower() not in choices:
+        raise QueryError(f'COPY {name.upper()} "{text}" not recognized', "22023")
+    return text.lower()
+
+
+def _on_error(given: Mapping[str, Node], *, is_from: bool) -> OnError | None:
+    if "on_error" in given and not is_from:
+        raise QueryError("COPY ON_ERROR cannot be used with COPY TO", "22023")
+    ignores = _choice(given, "on_error", "stop", "ignore") == "ignore"
+    verbosity = _choice(given, "log_verbosity", "default", "silent", "verbose")
+    limit = input_function(oids.INT8, STORED_TEXT)(_text(given, "reject_limit", "0"))
+    if "reject_limit" in given and limit <= 0:
+        raise QueryError(f"REJECT_LIMIT ({limit}) must be greater than zero", "22023")
+    if limit and not ignores:
+        raise QueryError("COPY REJECT_LIMIT requires ON_ERROR to be set to IGNORE", "22023")
+    return OnError(limit, verbosity) if ignores else None
+
+
+def _check_default(form: CopyFormat, default: str, *, is_from: bool) -> None:
+    if "\r" in default or "\n" in default:
+        raise QueryError("COPY default representation cannot use newline or carriage return", "22023")
+    if not is_from:
+        raise QueryError("COPY DEFAULT cannot be used with COPY TO", "0A000")
+    if form.delimiter in default:
+        raise QueryError("COPY delimiter character must not appear in the DEFAULT specification", "0A000")
+    if form.csv and form.quote in default:
+        raise QueryError("CSV quote character must not appear in the DEFAULT specification", "0A000")
+    if default == form.null:
+        raise QueryError("NULL specification and DEFAULT specification cannot be the same", "0A000")
+
+
 def _check_binary(given: Mapping[str, Node], header: str) -> None:
-    for name in ("delimiter", "null"):
+    for name in ("delimiter", "null", "default"):
         if name in given:
             raise QueryError(f"cannot specify {name.upper()} in BINARY mode", "42601")
     if header != "false":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from shardforge.errors import QueryError, unsupported
@@ -34,6 +35,7 @@ from shardforge.sql.session.copy.format import (
 )
 from shardforge.sql.session.copy.from_stdin import CopyIn, Insertion
 from shardforge.sql.session.copy.options import column_list, copy_format, with_columns
+from shardforge.sql.session.copy.skipping import SkippedRows
 from shardforge.sql.session.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -259,7 +261,8 @@ async def _copy_in(session: SessionState, node: Node, prepared: Prepared) -> tup
 
 def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insertion) -> CopyInStream:
     if "whereClause" in node or not bulk.fits(into):
-        return CopyIn(into)
+        wanted = into.form.on_error
+        return CopyIn(into, None if wanted is None else SkippedRows(wanted, partial(session.notice, "NOTICE", "00000")))
 
     async def again() -> Insertion:
         return (await _insertion(session, node, prepared))._replace(form=into.form)
@@ -287,6 +290,8 @@ class _Watched:
         self._progress.sent_bytes += len(data)
         await preemptible(self._copy.feed(data))
         self._progress.rows = self._copy.rows
+        if isinstance(self._copy, CopyIn) and self._copy.skipped is not None:
+            self._progress.skipped = self._copy.skipped.count
 
     async def finish(self) -> str:
         """Store what is left."""
@@ -321,6 +326,8 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
     }
     if "whereClause" in node:
         insert["copyCondition"] = node["whereClause"]
+    if form.default is not None:
+        insert["copyDefaults"] = True
     types = [by_name[name].type_oid for name in names]
     statement = replace(prepared.statement, node={"InsertStmt": insert})
     inner = session.runner.prepare_part(statement, types, part=str(names), lifts=False)

@@ -26,8 +26,8 @@ from shardforge.sql.stored.printer.selects import (
     statement,
     values_text,
 )
-from shardforge.sql.stored.printer.state import HALF_STEP, STEP, Printer, quoted
-from shardforge.sql.stored.printer.terms import Kind
+from shardforge.sql.stored.printer.state import HALF_STEP, STEP, Printer, prints, quoted
+from shardforge.sql.stored.printer.terms import Kind, Term
 
 _OVERRIDING: Final = {
     "OVERRIDING_SYSTEM_VALUE": "OVERRIDING SYSTEM VALUE ",
@@ -56,7 +56,11 @@ def change_text(p: Printer, kind: str, node: Node, *, named: bool) -> str:
         if kind == "MergeStmt":
             text += f"MERGE INTO {target}{from_text(p, ' USING ', items)}"
             text += condition_text(p, node, "joinCondition", " ON ", 2)
-            text += "".join(_when(p, item["MergeWhenClause"], columns) for item in node["mergeWhenClauses"])
+            clauses = [item["MergeWhenClause"] for item in node["mergeWhenClauses"]]
+            kinds = [clause["matchKind"].removeprefix("MERGE_WHEN_").replace("_", " ") for clause in clauses]
+            implied = "" if "NOT MATCHED BY SOURCE" in kinds else " BY TARGET"
+            for clause, words in zip(clauses, kinds, strict=True):
+                text += _when(p, clause, words.removesuffix(implied), columns)
         elif kind == "InsertStmt":
             text += f"INSERT INTO {target} {_inserted(p, node, columns)}{_conflict(p, node.get('onConflictClause'))}"
         elif kind == "UpdateStmt":
@@ -66,13 +70,26 @@ def change_text(p: Printer, kind: str, node: Node, *, named: bool) -> str:
         text += condition_text(p, node)
         if "returningClause" in node:
             outputs = outputs_of(p, node["returningClause"]["exprs"])
-            text += outputs_text(p, p.clause(" RETURNING", 1), outputs, named=named)
+            text += outputs_text(p, p.clause(" RETURNING", 1) + _aliases(node["returningClause"]), outputs, named=named)
         return text
 
 
-def _when(p: Printer, clause: Node, columns: Sequence[str]) -> str:
+def _aliases(clause: Node) -> str:
+    """The WITH of a RETURNING."""
+    given = {item["ReturningOption"]["option"]: item["ReturningOption"]["value"] for item in clause.get("options", [])}
+    names = {side: given.get(f"RETURNING_OPTION_{side}", side.lower()) for side in ("OLD", "NEW")}
+    texts = [f"{side} AS {quote_identifier(name)}" for side, name in names.items() if name != side.lower()]
+    return f" WITH ({', '.join(texts)})" if texts else ""
+
+
+@prints("MergeSupportFunc")
+def _merge_action(p: Printer, node: Node) -> Term:
+    return Term("MERGE_ACTION()", Kind.CLOSED)
+
+
+def _when(p: Printer, clause: Node, kind: str, columns: Sequence[str]) -> str:
     """A WHEN clause of MERGE."""
-    text = p.clause(" WHEN ", 2) + ("MATCHED" if clause["matchKind"] == "MERGE_WHEN_MATCHED" else "NOT MATCHED")
+    text = p.clause(" WHEN ", 2) + kind
     text += condition_text(p, clause, "condition", " AND ", 3) + p.clause(" THEN ", 3)
     command = clause["commandType"].removeprefix("CMD_")
     if command == "UPDATE":

@@ -118,3 +118,25 @@ async def test_an_empty_line_is_a_row_of_a_table_without_columns(form: str) -> N
         assert await copy.finish() == "COPY 2"
         with pytest.raises(QueryError, match="extra data"):
             await copy.feed(b"x\n")
+
+
+@pytest.mark.parametrize(("verbosity", "told"), [("verbose", 3), ("default", 1), ("silent", 0)])
+async def test_rows_that_a_domain_refuses_are_left_out_and_told(verbosity: str, told: int) -> None:
+    notices = [
+        'skipping row due to data type incompatibility at line 1 for column "a": "0"',
+        'skipping row due to data type incompatibility at line 3 for column "a": null input',
+        "2 rows were skipped due to data type incompatibility",
+    ]
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE DOMAIN positive AS int NOT NULL CHECK (VALUE > 0)")
+        await run(session, "CREATE TABLE t (a positive)")
+        command = f"COPY t FROM STDIN (ON_ERROR ignore, LOG_VERBOSITY {verbosity})"
+        session.begin_statement(command)
+        prepared = session.prepare(command)
+        assert prepared is not None
+        copy = (await session.run(prepared, ())).copy_in
+        assert copy is not None
+        await copy.feed(b"0\n1\n\\N\n")
+        assert await copy.finish() == "COPY 1"
+        assert [notice.message for _, notice in session.notices] == notices[len(notices) - told :]

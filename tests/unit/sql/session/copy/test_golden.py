@@ -2,6 +2,7 @@
 
 A line of the golden file is one stream (its bytes as Latin-1) into a table `t`. Where a quoted field spans lines the
 number of the line is not compared: PostgreSQL does not count all of them.
+The answers to DEFAULT and ON_ERROR are those of PostgreSQL 18.
 """
 
 from __future__ import annotations
