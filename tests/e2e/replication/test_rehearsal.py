@@ -79,7 +79,7 @@ PLANTED = """
 SET search_path = shop; DROP FUNCTION twice; DROP INDEX by_code, by_buyer; DROP VIEW cities;
 ALTER TABLE people ALTER name TYPE text COLLATE "C";
 CREATE VIEW cities AS SELECT city, string_agg(name, ',') AS names, now() AS seen FROM people GROUP BY city;
-GRANT SELECT ON cities TO ann; CREATE OR REPLACE FUNCTION shown(int) RETURNS int LANGUAGE sql AS 'SELECT $1 - 1'
+GRANT SELECT ON cities TO ann; CREATE OR REPLACE FUNCTION shown(int) RETURNS int LANGUAGE sql AS 'SELECT -1 - $1'
 """
 
 
