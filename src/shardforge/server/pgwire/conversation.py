@@ -31,6 +31,7 @@ from shardforge.server.pgwire.streaming import stream
 from shardforge.server.sessions import shutdown_error
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
+from shardforge.sql.session.commands.explain import is_generic_explain
 from shardforge.sql.session.commands.prepared_sql import fetches_binary
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -505,7 +506,7 @@ class Conversation:
                 raise asyncio.CancelledError  # it came amid a commit, which ended first
             begun = perf_counter()
             self._kind = prepared.kind
-            if prepared.parameter_types:
+            if prepared.parameter_types and not is_generic_explain(prepared):
                 raise QueryError("there is no parameter $1", "42P02")
             outcome = await run_undescribed(session.run, prepared, ())
             if outcome.copy_in is not None or outcome.copy_out is not None:

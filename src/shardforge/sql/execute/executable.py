@@ -188,11 +188,11 @@ class Executable:
         run.stops = self.has_effects and (self._precautions.stops or wanted != 0)
         return run
 
-    def check(self, params: Sequence[Any]) -> None:
-        """Raise what running it with these parameters fails with in any case."""
+    def check(self, params: Sequence[Any] | None) -> None:
+        """Raise what running it with these parameters fails with in any case. None: they are not known."""
         if self.plan.failure is not None:
             raise self.plan.failure.with_traceback(None)  # it is raised again and again
-        if self.plan.given is not None:
+        if self.plan.given is not None and params is not None:
             self.plan.given.check(params)
 
     def stream(

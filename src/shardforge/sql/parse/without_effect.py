@@ -44,7 +44,7 @@ WITHOUT_EFFECT: Final = {
     ),
     "CREATE OPERATOR": Clause(options="commutator negator restrict join hashes merges sort1 sort2 ltcmp gtcmp"),
     "COPY": Clause(options="freeze"),
-    "EXPLAIN": Clause(options="verbose buffers timing summary settings wal generic_plan memory serialize"),
+    "EXPLAIN": Clause(options="verbose buffers timing summary settings wal memory serialize"),
     "VACUUM, ANALYZE": Clause(
         options="verbose full freeze disable_page_skipping index_cleanup process_toast truncate parallel"
         " process_main buffer_usage_limit skip_database_stats only_database_stats"

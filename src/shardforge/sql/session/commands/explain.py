@@ -23,7 +23,7 @@ from shardforge.sql.types.oids import TEXT
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
 Node = dict[str, Any]
-_KNOWN = {"analyze", "costs", "format"} | ignored_options("EXPLAIN")
+_KNOWN = {"analyze", "costs", "format", "generic_plan"} | ignored_options("EXPLAIN")
 _WORDS = {"format": ("text", *FORMATS), "serialize": ("text", "binary", "none", "off")}
 """The values of the options that are no switches."""
 
@@ -54,12 +54,20 @@ def columns_of(node: Node) -> tuple[OutputColumn, ...]:
     return (OutputColumn(ColumnId(-1), "QUERY PLAN", oid),)
 
 
+def is_generic_explain(prepared: Prepared) -> bool:
+    """Whether a statement is EXPLAIN (GENERIC_PLAN), whose parameters need no values."""
+    return prepared.kind == "explainstmt" and bool(_options(prepared.node["ExplainStmt"]).get("generic_plan"))
+
+
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """The plan of a statement as lines; with ANALYZE it runs, and each node says what it did."""
     columns, options = columns_of(node), _options(node)
     whole = _prepared(session, prepared, node["query"])
     inner, values = _planned(session, whole, params)
     analyzes = options.get("analyze", False)
+    is_unbound = options.get("generic_plan", False) and len(params) < len(whole.parameter_types)
+    if analyzes and is_unbound:
+        raise QueryError("EXPLAIN options ANALYZE and GENERIC_PLAN cannot be used together", "22023")
     if session.access is not None:
         session.access.check(inner.needs)
     if inner.steps is not None:
@@ -72,6 +80,9 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
         lines.append(_time_since(session, begun_ns))
     elif analyzes:
         lines = await _analyze(session, inner, values)
+    elif is_unbound:
+        inner.executable.check(None)
+        lines = inner.executable.plan.explain()
     else:
         inner.executable.check(values)
         context = session.context()
