@@ -91,6 +91,8 @@ class DdlContext(Protocol):
     @property
     def settings(self) -> TypeSettings: ...
     @property
+    def createrole_self_grant(self) -> str: ...
+    @property
     def password_encryption(self) -> str: ...
     @property
     def checks_bodies(self) -> bool:
@@ -133,6 +135,8 @@ class DdlContext(Protocol):
 
     @property
     def in_block(self) -> bool: ...
+    @property
+    def shares_transaction(self) -> bool: ...
     @property
     def in_body(self) -> bool:
         """Whether the statement is one of a routine's body."""

@@ -20,7 +20,7 @@ from shardforge.sql.parse.statements import parse_query
 
 async def lock_table(ddl: Ddl, node: Node) -> str:
     """LOCK TABLE. Raises: 25P01, 42P01, 42809, 42501, 55P03."""
-    if not ddl.ctx.in_block and not ddl.ctx.in_body:
+    if not ddl.ctx.shares_transaction and not ddl.ctx.in_body:
         raise TransactionError("LOCK TABLE can only be used in transaction blocks", "25P01")
     locking = _Locking(ddl, TableLockMode(int(node["mode"])), nowait=bool(node.get("nowait")))
     for item in node["relations"]:

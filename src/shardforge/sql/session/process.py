@@ -60,6 +60,8 @@ class Process:
         self.secret, self.origin = secret, origin
         self.settings = settings
         self.status, self.state, self.query = "I", "idle", ""
+        self.in_script = False
+        """Whether the statement is one of several in a text, which share a transaction."""
         self.started_us = self.state_us = now_us
         self.statement_us = self.transaction_us = now_us
         self.numbered_us = self.number = 0
@@ -80,6 +82,11 @@ class Process:
     def in_block(self) -> bool:
         """Whether BEGIN has been given (and the block has not ended)."""
         return self.status != "I"
+
+    @property
+    def shares_transaction(self) -> bool:
+        """Whether the statement is in a block or a script, so that what it sets or locks can serve later ones."""
+        return self.in_block or self.in_script
 
     @property
     def open_transaction(self) -> Transaction | None:

@@ -48,4 +48,5 @@ async def statements(session: Session, text: str, cached: Prepared | None = None
             if error.position:
                 error.position += statement.offset  # the client knows the script as a whole
             raise
+        session.in_script = len(parsed) > 1
         yield prepared

@@ -310,6 +310,7 @@ class Session(SessionState):
             if self.settings.transaction_timeout_ms:
                 self.timer.restart()
         self.query = text
+        self.in_script = False
         self.routines.bound = None
         self.state = "active"
         if self.past is not None:

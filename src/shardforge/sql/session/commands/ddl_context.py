@@ -114,6 +114,11 @@ class SessionDdl:
         return self.session.in_block
 
     @property
+    def shares_transaction(self) -> bool:
+        """Whether the statement is in a block or a script."""
+        return self.session.shares_transaction
+
+    @property
     def in_body(self) -> bool:
         """Whether the statement is one of a routine's body."""
         return self.session.routines.running
@@ -135,6 +140,11 @@ class SessionDdl:
     async def sessions_left(self, database: str) -> int:
         """How many other sessions use a database, and go on doing so: one whose client has gone ends in a moment."""
         return await self.session.backends.using(database, self.session.process_id, ENDING_SECONDS)
+
+    @property
+    def createrole_self_grant(self) -> str:
+        """The options with which the user joins the roles that it creates."""
+        return self.session.settings.show("createrole_self_grant")
 
     @property
     def password_encryption(self) -> str:

@@ -254,7 +254,7 @@ def _check_mode(session: Session, name: str, value: str) -> None:
 
 async def _set(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     kind, name, local = node["kind"], node.get("name", ""), node.get("is_local", False)
-    if local and not session.in_block and not session.routines.running:
+    if local and not session.shares_transaction and not session.routines.running:
         session.notice("WARNING", "25P01", "SET LOCAL can only be used in transaction blocks")
     settings = session.settings
     if kind == "VAR_SET_VALUE":
@@ -272,7 +272,7 @@ async def _set(session: Session, node: Node, prepared: Prepared, params: Sequenc
             if name.lower() == COMMIT_KEY:
                 await commit_key.announce(session)
     elif kind == "VAR_SET_MULTI" and name == "TRANSACTION":
-        if not session.in_block and not session.routines.running:
+        if not session.shares_transaction and not session.routines.running:
             session.notice("WARNING", "25P01", "SET TRANSACTION can only be used in transaction blocks")
         await _set_transaction(session, node["args"])
     elif kind == "VAR_SET_MULTI" and name == "TRANSACTION SNAPSHOT":

@@ -103,10 +103,11 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     """DECLARE name CURSOR FOR query."""
     name, options = node["portalname"], node.get("options", 0)
     hold = bool(options & CURSOR_HOLD)
-    if not hold and not session.in_block:
+    if not hold and not session.shares_transaction:
         raise TransactionError("DECLARE CURSOR can only be used in transaction blocks", "25P01")
     if name in session.cursors:
         raise QueryError(f'cursor "{name}" already exists', "42P03")
+    session.transaction()  # its end closes the cursor, also if the query needs no transaction
     query = replace(prepared.statement, node=node["query"])
     inner = await prepare_locked(session, query, prepared.parameter_types, prepared.variables, part="query")
     prepared.take_miss(inner)

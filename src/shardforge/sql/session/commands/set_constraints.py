@@ -20,8 +20,10 @@ Node = dict[str, Any]
 
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """SET CONSTRAINTS { ALL | name, ... } { DEFERRED | IMMEDIATE }; IMMEDIATE checks at once what was deferred."""
-    if not session.in_block:
+    if not session.shares_transaction:
         session.notice("WARNING", "25P01", "SET CONSTRAINTS can only be used in transaction blocks")
+    if not session.in_block:
+        session.transaction()  # its end forgets what is set here
     deferred = bool(node.get("deferred"))
     context = session.context()
     if "constraints" not in node:

@@ -13,6 +13,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.relations import Setting
 from shardforge.sql.ddl.session_defaults import SUPERUSERS
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, versions_in
+from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.session.settings.parameter_types import without_unit
 from shardforge.sql.session.settings.parameters import (
     PARAMETERS,
@@ -278,10 +279,10 @@ class Settings:
         self._put(name, self._reset.get(name, ""), local=False)
 
     def reset_all(self) -> None:
-        """RESET ALL."""
+        """RESET ALL, which leaves the user and the modes of the transaction."""
         for name in list(self._current):
             known = PARAMETERS.get(name)
-            if name not in IDENTITY and (known is None or not known.read_only):
+            if name not in IDENTITY and name not in TRANSACTION_MODES and (known is None or not known.read_only):
                 self._put(name, self._reset.get(name, ""), local=False, refreshed=False)
         self._refresh()
 
@@ -315,12 +316,15 @@ class Settings:
         self._refresh()
 
     def adopt_transaction_defaults(self, *, reads_only: bool) -> None:
-        """Let the next transaction have the session's defaults, if a setting has changed since it had them."""
+        """Let the next transaction have the session's defaults, if a setting has changed since it had them.
+
+        A mode that SET has chosen stays until its transaction ends, also without BEGIN.
+        """
         if self.version == self._defaults_version:
             return
         for name in ("isolation", "read_only", "deferrable"):
             default = "on" if name == "read_only" and reads_only else self.show(f"default_transaction_{name}")
-            if self.show(f"transaction_{name}") != default:
+            if self.show(f"transaction_{name}") != default and f"transaction_{name}" not in self.pending():
                 self.force(f"transaction_{name}", default)
         self._defaults_version = self.version
 
