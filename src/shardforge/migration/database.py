@@ -22,8 +22,10 @@ _OF_SERVER: Final = """
     lc_monetary lc_numeric lc_time
     default_text_search_config search_path standard_conforming_strings backslash_quote array_nulls transform_null_equals
     xmlbinary xmloption default_transaction_isolation default_transaction_deferrable statement_timeout lock_timeout
-    idle_in_transaction_session_timeout idle_session_timeout transaction_timeout""".split()
+    idle_in_transaction_session_timeout idle_session_timeout transaction_timeout createrole_self_grant""".split()
 """The settings of a server that an application would notice."""
+_UNLISTED: Final = {"transaction_timeout": "0", "createrole_self_grant": ""}
+"""The defaults of those that a database does not list while it tells 15."""
 _HIDING: Final = ("user", "database user", "client")
 """With these origins, a session does not see the server's value."""
 
@@ -74,6 +76,9 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
     """How the database here will differ."""
     if (there := _locale(source)) != (here := _locale(target)):
         yield Finding("the database here", f"it has {here}, and the source has {there}", blocks=False)
+    if _VERSION in _own_defaults(target) and target.version != max(source.version, OLDEST_TOLD):
+        why = f"it is set to tell version {target.version}, so CREATEROLE and GRANT ALL get the meaning of that version"
+        yield Finding("the database here", why, blocks=False)
     if source.value(f"SELECT datconnlimit {_OWN}") >= 0:
         yield Finding("the database's CONNECTION LIMIT", "it does not move; those of roles do", blocks=False)
     if _own_defaults(source).get("default_transaction_read_only", "off") != "off":
@@ -88,11 +93,11 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
 def server_settings(source: Server, target: Server) -> list[Definition]:
     """The source's version, and what its server sets otherwise than the cluster, as settings of the database."""
     wanted = {_VERSION: str(max(source.version, OLDEST_TOLD)), **_server_values(source)}
-    present, chosen = {_VERSION: str(target.version), **_server_values(target)}, _own_defaults(target)
+    present, chosen = {_VERSION: str(target.version), **_UNLISTED, **_server_values(target)}, _own_defaults(target)
     return [
         Definition(f"setting {name} = {value}", _setting(f"DATABASE {_name(target)}", name, value), needed=False)
         for name, value in wanted.items()
-        if value is not None and name not in chosen and value != present.get(name, "0")
+        if value is not None and name not in chosen and value != present.get(name)
     ]
 
 

@@ -37,9 +37,10 @@ def definitions(source: Server, known: set[str]) -> Iterator[Definition]:
             words += [f"PASSWORD {quote_literal(verifiers[name])}"] if verifiers.get(name, "")[:5] == "SCRAM" else []
             words += [f"VALID UNTIL {quote_literal(until)}"] if until else []
             yield Definition(f"role {name}", f"CREATE ROLE {quote_identifier(name)} {' '.join(words)}")
-    for (role, member), options in _memberships(source).items():
+    for role, member, grantor, *options in source.rows(f"{_grants_query(source)} ORDER BY 1, 2, 3"):
         if role in new or member in new:
-            yield Definition(f"membership of {member} in {role}", _grant(source, role, member, options))
+            grant = f"{_grant(source, role, member, options)} GRANTED BY {quote_identifier(grantor)}"
+            yield Definition(f"membership of {member} in {role}", grant)
 
 
 def notes(source: Server, target: Server) -> Iterator[Finding]:
@@ -47,12 +48,9 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
     there, here, verifiers = _attributes(source), _attributes(target), _verifiers(source)
     if verifiers is None:
         yield Finding("passwords", "the source's user may not read them: set them again here", blocks=False)
-    for name, words in there.items():
+    for name in there:
         if name not in here and (verifiers or {}).get(name, "").startswith("md5"):
             yield Finding(f"role {name}", "the password is an MD5 hash: set it again here", blocks=False)
-        if source.version >= _OPTIONS_SINCE and "CREATEROLE" in words and "NOSUPERUSER" in words:
-            why = "CREATEROLE here manages all roles but superusers, as in PostgreSQL 15"
-            yield _here(f"role {name}", why, f"ALTER ROLE {quote_identifier(name)} NOCREATEROLE")
     for setting, role in source.rows(_PARAMETERS) if source.version >= _PARAMETERS_SINCE else ():
         yield Finding(f"the right of {role} on {setting}", "rights on settings do not move", blocks=False)
     both = {name for name in there.keys() & here.keys() if "NOSUPERUSER" in there[name] + here[name]}
@@ -87,12 +85,20 @@ def _verifiers(source: Server) -> dict[str, str] | None:
     return None if source.refusal(query) else dict(source.rows(query))
 
 
+def _grants_query(server: Server) -> str:
+    """A query for each grant's role, member, grantor, ADMIN, INHERIT and SET."""
+    options = "inherit_option, set_option" if server.version >= _OPTIONS_SINCE else "rolinherit, true"
+    return (
+        f"SELECT pg_get_userbyid(roleid), rolname, pg_get_userbyid(grantor), admin_option, {options}"
+        " FROM pg_auth_members JOIN pg_roles r ON r.oid = member"
+    )
+
+
 def _memberships(server: Server) -> dict[tuple[str, str], list[bool]]:
     """ADMIN, INHERIT and SET by role and member. The grants of several grantors add up."""
-    inherits, sets = ("inherit_option", "set_option") if server.version >= _OPTIONS_SINCE else ("rolinherit", "true")
     rows = server.rows(
-        f"SELECT pg_get_userbyid(roleid), rolname, bool_or(admin_option), bool_or({inherits}), bool_or({sets})"
-        " FROM pg_auth_members JOIN pg_roles r ON r.oid = member GROUP BY 1, 2 ORDER BY 1, 2"
+        "SELECT role, member, bool_or(admin), bool_or(inherits), bool_or(sets)"
+        f" FROM ({_grants_query(server)}) g (role, member, grantor, admin, inherits, sets) GROUP BY 1, 2"
     )
     return {(role, member): options for role, member, *options in rows}
 

@@ -205,7 +205,7 @@ NOT_RENUMBERED = {
     "Schema": "name comment temporary_session temporary_start",
     "Database": "name comment ctype collate provider locale text_order template closed",
     "Role": "name superuser login create_database create_role inherit verifier connection_limit settings comment"
-    " replication bypass_rls valid_until checked",
+    " replication bypass_rls valid_until checked needs_admin_option",
 }
 """Fields of descriptors that name no object of the catalog by its oid, neither as a number nor in stored text."""
 

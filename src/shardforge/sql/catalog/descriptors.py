@@ -582,3 +582,5 @@ class Role(msgspec.Struct, frozen=True):
     """Whether the role was made or changed since privileges are checked. Before, every login could do everything."""
     memberships: tuple[Membership, ...] = ()
     """The grants behind those roles of `member_of` for which an option INHERIT or SET was chosen."""
+    needs_admin_option: bool = False
+    """Whether it has CREATEROLE with the meaning of PostgreSQL 16, which needs ADMIN on each managed role."""

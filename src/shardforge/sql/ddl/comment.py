@@ -30,6 +30,7 @@ from shardforge.sql.ddl.names import (
 )
 from shardforge.sql.ddl.privileges.large_objects import comment_on_large_object
 from shardforge.sql.ddl.privileges.policies import comment_on_policy
+from shardforge.sql.ddl.privileges.roles import comment_on_role
 from shardforge.sql.ddl.routines.functions import comment_on_routine
 from shardforge.sql.ddl.routines.triggers import comment_on_trigger
 from shardforge.sql.ddl.tables.not_null import with_names
@@ -72,8 +73,7 @@ async def comment(ddl: Ddl, node: Node) -> str:
     elif kind == "OBJECT_DATABASE":
         await _on_database(ddl, target["String"]["sval"], text)
     elif kind == "OBJECT_ROLE":
-        role = ddl.role({"rolename": target["String"]["sval"]})
-        await ddl.put(replace(role, comment=text))
+        await comment_on_role(ddl, target["String"]["sval"], text)
     elif kind == "OBJECT_EXTENSION":
         await comment_on_extension(ddl, target["String"]["sval"], text)
     elif kind == "OBJECT_TRIGGER":

@@ -18,6 +18,7 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import Database
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import database_named
+from shardforge.sql.ddl.privileges.role_managers import check_manager
 from shardforge.sql.ddl.privileges.roles import changeable
 from shardforge.sql.ddl.set_clauses import stored_setting
 from shardforge.sql.pgdata.releases import VERSION_SETTING, only_for_databases
@@ -41,10 +42,11 @@ async def alter_role_settings(ddl: Ddl, node: Node) -> str:
     if node["setstmt"].get("name", "").lower() == VERSION_SETTING:
         raise only_for_databases()
     role = changeable(ddl, ddl.role(node["role"]))
-    if access is not None and not access.role.create_role and role.id != access.role.id:
-        raise QueryError("permission denied", "42501")
+    if access is not None and role.id != access.role.id:
+        check_manager(ddl, role, "alter")
     if node.get("database"):
-        return await _set_in_database(ddl, node["database"], node["setstmt"], role.id, "ALTER ROLE")
+        with ddl.permitted():  # the database only stores the role's settings, so its owner has no say
+            return await _set_in_database(ddl, node["database"], node["setstmt"], role.id, "ALTER ROLE")
     await ddl.put(replace(role, settings=_changed(ddl, role.settings, node["setstmt"])))
     return "ALTER ROLE"
 

@@ -20,7 +20,12 @@ from shardforge.sql.types.datetime.interval_text import (
     parse_interval,
 )
 
-_LISTS: Final = NAME_LISTS | {"datestyle", "restrict_nonsystem_relation_kind", "wal_consistency_checking"}
+_LISTS: Final = NAME_LISTS | {
+    "createrole_self_grant",
+    "datestyle",
+    "restrict_nonsystem_relation_kind",
+    "wal_consistency_checking",
+}
 
 
 class _SessionSettings(Protocol):

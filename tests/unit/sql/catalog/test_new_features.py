@@ -45,6 +45,7 @@ GATED = {
     "IndexColumn.order": "glibc-2.36",
     "PartitionColumn.order": "glibc-2.36",
     "Role.memberships": (Membership(10, may_set=False),),
+    "Role.needs_admin_option": True,
     "Table.text_order": "",
 }
 """The fields that the previous release lacks, each with a value that it must not meet."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.inprocess import failure, running_node, session_of
+from tests.inprocess import failure, run_script, running_node, session_of
 from tests.inprocess import run as run_sql
 
 
@@ -73,3 +73,31 @@ async def test_default_privileges_go_with_their_schema_or_their_grantee(removal:
         for statement in ("CREATE ROLE reader", "CREATE SCHEMA s", granting, removal, "DROP ROLE reader"):
             await run_sql(session, statement)
         assert await run_sql(session, "SELECT count(*) FROM pg_default_acl") == [(0,)]
+
+
+async def test_createrole_keeps_its_meaning_in_databases_of_other_versions() -> None:
+    async with running_node() as node:
+        of_18, of_15 = session_of(node), session_of(node, database="postgres")
+        await run_script(
+            of_18,
+            """CREATE ROLE old CREATEROLE; CREATE ROLE renewed CREATEROLE; CREATE ROLE other;
+            ALTER DATABASE shardforge SET shardforge.postgresql_version = 18; CREATE ROLE boss CREATEROLE;
+            ALTER ROLE old CREATEROLE; ALTER ROLE renewed NOCREATEROLE; ALTER ROLE renewed CREATEROLE""",
+        )
+        await run_script(
+            of_15, "SET ROLE boss; CREATE ROLE child CREATEROLE; CREATE ROLE later; ALTER ROLE later CREATEROLE"
+        )
+        changes = (
+            "GRANT other TO CURRENT_USER",
+            "REVOKE other FROM CURRENT_USER",
+            "CREATE ROLE reader IN ROLE pg_read_all_data",
+            "CREATE ROLE maker CREATEDB",
+            "ALTER ROLE other PASSWORD NULL",
+            "COMMENT ON ROLE other IS 'mine'",
+            "DROP ROLE other",
+        )
+        for role in ("boss", "child", "later", "renewed", "pg_monitor"):
+            await run_sql(of_15, f"SET ROLE {role}")
+            for change in changes:
+                assert (await failure(of_15, change)).sqlstate == "42501", (role, change)
+        await run_script(of_18, "; ".join(["SET ROLE old", *changes]))

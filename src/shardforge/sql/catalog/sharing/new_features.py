@@ -88,6 +88,8 @@ def _features(descriptor: Descriptor) -> Iterator[str]:
             yield _of_collation(descriptor)
         case Extension(name=name, version=version) if version != FORMER_EXTENSIONS.get(name, version):
             yield f"version {version}"
+        case Role() if descriptor.needs_admin_option:
+            yield "the CREATEROLE of PostgreSQL 16"
         case Role() if descriptor.memberships:
             yield "a membership with the option INHERIT or SET"
     if any(grant.explicit or MAINTAIN in grant.rights for grant in grants_in(descriptor)):

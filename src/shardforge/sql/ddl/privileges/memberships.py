@@ -2,6 +2,7 @@
 
 Dumps of PostgreSQL 16 may grant one role twice to a member, by two grantors and with other options. GRANTED BY keeps
 such grants apart. A statement without it means all of them, so a REVOKE leaves no right behind.
+The exception is the bare ADMIN of a role's creator, who may join the role and leave it again without losing that.
 Source: PostgreSQL 18, src/backend/commands/user.c (GrantRole, AddRoleMems, DelRoleMems).
 """
 
@@ -15,10 +16,11 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.grants import Membership
-from shardforge.sql.catalog.roles import DATABASE_OWNER, administers, grants_to, memberships
+from shardforge.sql.catalog.roles import DATABASE_OWNER, grants_to, memberships
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import position_of
+from shardforge.sql.ddl.privileges.role_managers import check_giver, limited_manager, manages_all
 
 _FIELDS: Final = {"admin": "admin", "inherit": "inherit", "set": "may_set"}
 
@@ -30,9 +32,14 @@ class MembershipChange(NamedTuple):
     options: Mapping[str, bool] = {}
     """New values for fields of `Membership`. A REVOKE without any ends the membership."""
     grantor: str = ""
+    administrator: str = ""
+    """The user, if it acts only by its ADMIN option."""
 
     def means(self, grant: Membership) -> bool:
         """Whether the statement is about this grant."""
+        is_bare_admin = grant.admin and grant.inherit is False and not grant.may_set
+        if is_bare_admin and self.administrator not in ("", grant.grantor):
+            return False
         return not self.grantor or grant.grantor in ("", self.grantor)
 
 
@@ -69,6 +76,8 @@ async def change_members(ddl: Ddl, group: Role, members: list[Node], change: Mem
     """Let roles into a group, change their options, or take them out. Raises: 0LP01."""
     if change.adds and members:  # or two transactions could close a circle together
         group = await ddl.hold(group, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    if not manages_all(ddl):
+        change = change._replace(administrator=ddl.ctx.user)
     for spec in members:
         member = await ddl.hold(ddl.role(spec), TableLockMode.SHARE_UPDATE_EXCLUSIVE)
         before = grants_to(member, group.id)
@@ -82,8 +91,20 @@ async def change_members(ddl: Ddl, group: Role, members: list[Node], change: Mem
         elif change.adds:
             ddl.notice(f'role "{member.name}" is already a member of role "{group.name}"')
         elif not any(map(change.means, before)):
-            by = f' by a grant of role "{change.grantor}"' if before else ""
+            by = f' by a grant of role "{change.grantor or ddl.ctx.user}"' if before else ""
             ddl.ctx.notice("WARNING", "01000", f'role "{member.name}" is not a member of role "{group.name}"{by}')
+
+
+async def admit_creator(ddl: Ddl, role: Role) -> None:
+    """Give ADMIN on a new role to a creator that needs it, and also what `createrole_self_grant` names."""
+    creator = limited_manager(ddl)
+    if creator is None:
+        return
+    grants = [Membership(role.id, admin=True, inherit=False, may_set=False)]
+    if options := ddl.ctx.createrole_self_grant.lower():
+        grants.append(Membership(role.id, inherit="inherit" in options, may_set="set" in options, grantor=creator.name))
+    creator = await ddl.hold(creator, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    await ddl.put(with_grants(creator, role.id, grants))
 
 
 def _changed(grants: list[Membership], new: Membership, change: MembershipChange) -> list[Membership]:
@@ -122,14 +143,3 @@ def check_may_join(member: Role, group: Role) -> None:
         raise QueryError(f'role "{group.name}" cannot have explicit members', "0LP01")
     if member.id == DATABASE_OWNER:
         raise QueryError(f'role "{member.name}" cannot be a member of any role', "0LP01")
-
-
-def check_giver(ddl: Ddl, group: Role) -> None:
-    """Raises: 42501 unless the user may let others into a role."""
-    access = ddl.ctx.access
-    if access is None:
-        return
-    if group.superuser:
-        raise QueryError("must be superuser to alter superusers", "42501")
-    if not access.role.create_role and not administers(ddl.catalog, access.role, group):
-        raise QueryError(f'must have admin option on role "{group.name}"', "42501")

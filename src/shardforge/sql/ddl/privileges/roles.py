@@ -19,13 +19,14 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name
 from shardforge.sql.ddl.privileges.memberships import (
     MembershipChange,
+    admit_creator,
     change_members,
-    check_giver,
     check_may_join,
     with_fixed_inheritance,
     with_grants,
 )
 from shardforge.sql.ddl.privileges.owned import dependents
+from shardforge.sql.ddl.privileges.role_managers import check_attributes, check_giver, check_manager, with_attributes
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.types.registry import TIMESTAMPTZ, input_function
@@ -90,15 +91,16 @@ async def create_role(ddl: Ddl, node: Node) -> str:
     if ddl.catalog.role_named(name) is not None:
         raise QueryError(f'role "{name}" already exists', "42710")
     fields, lists = _changes(ddl, node.get("options", []))
-    _check_attributes(ddl, fields)
+    check_attributes(ddl, fields, creates=True)
     role = Role(await ddl.new_oid(), name, login=node["stmt_type"] == "ROLESTMT_USER", checked=True)
-    role = replace(role, **fields)
+    role = with_attributes(ddl, role, fields)
     groups = [ddl.role(spec) for spec in lists.get("addroleto", [])]
     for group in groups:
         check_giver(ddl, group)
         check_may_join(role, group)
     role = replace(role, member_of=tuple(group.id for group in groups))
     await ddl.put(role)
+    await admit_creator(ddl, role)
     await change_members(ddl, role, lists.get("adminmembers", []), MembershipChange(adds=True, options={"admin": True}))
     await change_members(ddl, role, lists.get("rolemembers", []), MembershipChange(adds=True))
     return "CREATE ROLE"
@@ -113,9 +115,9 @@ async def alter_role(ddl: Ddl, node: Node) -> str:
         if "superuser" in fields:
             raise QueryError("must be superuser to alter superuser roles or change superuser attribute", "42501")
         own = role.id == access.role.id and not lists and fields.keys() <= {"verifier"}
-        if not own and not access.role.create_role:
-            raise QueryError("permission denied", "42501")
-    _check_attributes(ddl, fields)
+        if not own:
+            check_manager(ddl, role, "alter")
+    check_attributes(ddl, fields, creates=False)
     if "rolemembers" in lists:
         await change_members(ddl, role, lists["rolemembers"], MembershipChange(int(node.get("action", 1)) > 0))
     if fields:
@@ -126,7 +128,7 @@ async def alter_role(ddl: Ddl, node: Node) -> str:
             and ddl.catalog.database.postgresql_version >= OPTIONS_SINCE
         ):
             role = with_fixed_inheritance(role)
-        await ddl.put(replace(role, **fields))
+        await ddl.put(with_attributes(ddl, role, fields))
     return "ALTER ROLE"
 
 
@@ -138,21 +140,6 @@ def changeable(ddl: Ddl, role: Role) -> Role:
     if ddl.ctx.access is not None and role.superuser:
         raise QueryError("must be superuser to alter superuser roles or change superuser attribute", "42501")
     return role
-
-
-_SUPERUSERS: Final = {
-    "superuser": "must be superuser to create superusers",
-    "replication": "must be superuser to create replication users",
-    "bypass_rls": "must be superuser to create bypassrls users",
-}
-
-
-def _check_attributes(ddl: Ddl, fields: dict[str, Any]) -> None:
-    """Raises: 42501 for an attribute that only a superuser gives."""
-    if ddl.ctx.access is not None:
-        for name, message in _SUPERUSERS.items():
-            if fields.get(name):
-                raise QueryError(message, "42501")
 
 
 async def drop_role(ddl: Ddl, node: Node) -> str:
@@ -174,6 +161,7 @@ async def drop_role(ddl: Ddl, node: Node) -> str:
             raise QueryError(f"{who} user cannot be dropped", "55006")
         if ddl.ctx.access is not None and role.superuser:
             raise QueryError("must be superuser to drop superusers", "42501")
+        check_manager(ddl, role, "drop")
         if role.id == 10 or role.id in PREDEFINED:
             raise QueryError(f"cannot drop role {name} because it is required by the database system", "2BP01")
         role = await ddl.hold(role, TableLockMode.ACCESS_EXCLUSIVE)
@@ -197,10 +185,18 @@ async def _check_unused(ddl: Ddl, role: Role) -> None:
 async def rename_role(ddl: Ddl, old: str, new: str) -> None:
     """ALTER ROLE RENAME TO."""
     role = changeable(ddl, ddl.role({"rolename": old}))
-    if ddl.ctx.access is not None and not ddl.ctx.access.role.create_role:
-        raise QueryError("permission denied to rename role", "42501")
+    check_manager(ddl, role, "rename", "permission denied to rename role")
     if ddl.catalog.role_named(new) is not None:
         raise QueryError(f'role "{new}" already exists', "42710")
     if old == ddl.ctx.session_user:
         raise QueryError("session user cannot be renamed", "0A000")
     await ddl.put(replace(role, name=new))
+
+
+async def comment_on_role(ddl: Ddl, name: str, text: str | None) -> None:
+    """COMMENT ON ROLE. Raises: 42501."""
+    role = ddl.role({"rolename": name})
+    if ddl.ctx.access is not None and role.superuser:
+        raise QueryError("must be superuser", "42501")
+    check_manager(ddl, role, "comment on", "must have CREATEROLE privilege")
+    await ddl.put(replace(role, comment=text))

@@ -97,6 +97,12 @@ def _one_of(*options: str) -> Callable[[str], str]:
     return normalize
 
 
+def _membership_options(value: str) -> str:
+    if value and not {word.strip() for word in value.lower().split(",", 2)} <= {"inherit", "set"}:
+        raise ValueError
+    return value
+
+
 def _only_off(value: str) -> str:
     """A switch that cannot be turned on here."""
     if switch(value) != "off":
@@ -248,7 +254,7 @@ _TABLE = [
         "notice",
         _one_of("debug5", "debug4", "debug3", "debug2", "debug1", "debug", "log", "info", "notice", "warning", "error"),
     ),
-    Parameter("createrole_self_grant", "", _one_of("")),
+    Parameter("createrole_self_grant", "", _membership_options),
     Parameter("DateStyle", "ISO, MDY", lambda value: date_style(value, "ISO, MDY"), reported=True),
     _like_postgresql("deadlock_timeout", "1s"),
     Parameter("default_table_access_method", "heap", _one_of("heap")),
