@@ -47,7 +47,8 @@ def _push(relation: Relation, conditions: Conditions) -> Relation:
             moving = [part for part in parts if not walk.is_volatile(part)]
             return with_conditions(_push(inner, moving + conditions), staying)
         case tree.AllowedRows(input=inner):
-            down = [part for part in conditions if is_discreet(part)]
+            telling = _computed_indiscreetly(inner) if conditions else set()
+            down = [part for part in conditions if is_discreet(part) and telling.isdisjoint(walk.references(part))]
             return with_conditions(
                 tree.AllowedRows(_push(inner, down)), [part for part in conditions if part not in down]
             )
@@ -110,6 +111,20 @@ def _split(conditions: Conditions, goes_down: Callable[[set[ColumnId]], bool]) -
     for condition in conditions:
         (down if goes_down(walk.references(condition)) else up).append(condition)
     return down, up
+
+
+def _computed_indiscreetly(relation: Relation) -> set[tree.ColumnId]:
+    """The columns whose computation may tell of a row, as by an error. A condition on one would take it along."""
+    found: set[tree.ColumnId] = set()
+    for node in reversed(list(walk.nodes(relation))):  # inputs come first
+        if isinstance(node, tree.Project | tree.Aggregate):
+            for column, value in node.outputs if isinstance(node, tree.Project) else node.keys:
+                if not is_discreet(value) or not found.isdisjoint(walk.references(value)):
+                    found.add(column)
+        elif isinstance(node, tree.SetOperation):
+            sides = zip(node.columns, node.left_columns, node.right_columns, strict=True)
+            found.update([column for column, left, right in sides if left in found or right in found])
+    return found
 
 
 def _through(
