@@ -169,13 +169,14 @@ NOT_RENUMBERED = {
     "Routine": "name language source returns_set kind volatility strict security_definer leakproof parallel cost rows"
     " settings standard_body library version comment",
     "Cast": "context method",
-    "Column": "id name typmod not_null identity dropped hidden missing",
+    "Column": "id name typmod not_null identity dropped hidden missing virtual not_null_constraint",
+    "NotNull": "name validated no_inherit local",
     "IndexColumn": "column_id descending nulls_first operator_class sort_keys order",
     "Index": "name columns unique primary state constraint include method options comment deferrable exclusion"
     " initially_deferred declared_primary nulls_not_distinct clustered replica_identity",
     "ForeignKey": "name columns target_columns on_delete on_update match_full deferrable initially_deferred validated"
-    " delete_columns",
-    "Check": "name validated no_inherit",
+    " enforced delete_columns",
+    "Check": "name validated no_inherit enforced",
     "Rule": "name event instead enabled comment",
     "Sharding": "kind shard_key",
     "Inheritance": "columns",

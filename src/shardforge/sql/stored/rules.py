@@ -165,8 +165,6 @@ class StatementRows:
         """A query for the statement's RETURNING list, if it has one."""
         if "returningClause" not in self.node:
             return None
-        if "options" in self.node["returningClause"]:
-            raise unsupported("RETURNING WITH on a relation with rules")
         return self.with_ctes(select(self.node["returningClause"]["exprs"], self._from(self._written_var())))
 
     def _written_var(self) -> Node:
@@ -174,6 +172,9 @@ class StatementRows:
 
     def value(self, side: str, name: str) -> Node:
         """A column of `old` or `new`, over the FROM of an UPDATE or DELETE."""
+        column = next((one for one in self.columns if one.virtual and one.name == name), None)
+        if column is not None and side == "new":
+            return self._computed(column, {c.name: self.value(side, c.name) for c in self.columns if not c.virtual})
         if side == "new" and name in self.assigned:
             return self.assigned[name]
         return reference(BELOW if self._views else self._alias, name)
@@ -301,7 +302,13 @@ class StatementRows:
         return select([star], [subquery(listed, _SOURCE, names)])
 
     def _row(self, values: dict[str, Node]) -> list[Node]:
-        return [_value(self._catalog, values.get(column.name), self.relation, column) for column in self.columns]
+        row = {c.name: _value(self._catalog, values.get(c.name), self.relation, c) for c in self.columns}
+        return [self._computed(column, row) if column.virtual else row[column.name] for column in self.columns]
+
+    def _computed(self, column: Column, row: Mapping[str, Node]) -> Node:
+        """A virtual column of `new`, over the values of the others."""
+        assert column.generated is not None, "it is virtual"
+        return typed(self._catalog, _substituted(parse_expression(column.generated), "", row), column)
 
 
 def _part(value: Node) -> Node:

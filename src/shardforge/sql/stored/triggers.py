@@ -12,7 +12,7 @@ from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tables import bind_generated, new_row, open_stored
-from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree import Collated, Expression
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 from shardforge.sql.parse import Node, parse_expression
@@ -46,7 +46,9 @@ def with_virtual_columns(environment: BindEnvironment, table: Table, condition: 
         match node:
             case {"ColumnRef": {"fields": [{"String": {"sval": row}}, {"String": {"sval": name}}]}} if name in virtual:
                 names = {column.id: (row, column.name) for column in table.columns}
-                return parse_expression(expression_text(bind_generated(virtual[name], table, environment), names))
+                value, collation = bind_generated(virtual[name], table, environment), virtual[name].collation
+                value = Collated(value, collation, value.type) if collation else value
+                return parse_expression(expression_text(value, names))
             case dict():
                 return {key: computed(value) for key, value in node.items()}
             case list():

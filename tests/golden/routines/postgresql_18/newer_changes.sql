@@ -147,3 +147,63 @@ copy t from stdin (format csv, default 'a,b')
 copy t to stdout (default 'x')
 ---
 copy t to stdout (on_error stop)
+---
+create table base (id int primary key, a int, b int, c text)
+---
+create table kid (not null b, extra int) inherits (base)
+---
+insert into base values (1, null, 0, 'x'), (2, 2, 2, 'y')
+---
+insert into kid values (3, 3, 3, 'z', 3)
+---
+alter table base add constraint later not null a not valid
+---
+update only base set b = 5 where id = 1
+---
+update only base set c = 'w' where id = 2 returning old.*, new.c
+---
+alter table base drop constraint if exists kid_b_not_null, drop constraint later
+---
+insert into kid values (4, null, 4)
+---
+merge into base using s on base.id = s.id when not matched by source and b = 4 then update set a = 1 returning old, new, new.tableoid::regclass
+---
+alter table base add ratio int generated always as (12 / b)
+---
+alter table base enable row level security
+---
+create policy listed on base using (id in (select id from s))
+---
+create role divider
+---
+grant select, update on base, s to divider
+---
+set role divider
+---
+select id, ratio from base order by 1
+---
+select id from only base where ratio > 1
+---
+update only base set a = ratio returning old.ratio
+---
+reset role
+---
+drop owned by divider
+---
+drop role divider
+---
+select ratio from base join s using (id) order by 1
+---
+select sum(ratio) filter (where b > 0), max(case when b > 0 then ratio end) from base
+---
+update only base set a = ratio from s where s.id = base.id returning a
+---
+delete from only base using s where s.id = base.id returning ratio
+---
+merge into base using s on base.id = s.id when matched then update set a = ratio returning a
+---
+select ratio from base tablesample bernoulli (100) where id = 3
+---
+create function renew() returns setof int language sql as 'merge into base using s on base.id = s.id when matched then update set a = 0 returning old.a'
+---
+select renew()

@@ -173,3 +173,21 @@ create table referring (k int, s numeric, foreign key (k, s) references whole (k
 insert into referring values (1, 5)
 ---
 alter table whole alter s set expression as (a * 6)
+---
+create table wrong partition of whole (v default 1) default
+---
+create table ruled (a int, g int generated always as (12 / a))
+---
+insert into ruled values (0)
+---
+create table log (g int)
+---
+create rule added as on insert to ruled do also insert into log values (new.g)
+---
+create rule changed as on update to ruled do also insert into log values (new.g - old.g)
+---
+insert into ruled values (1), (2)
+---
+update ruled set a = 3 where a = 1
+---
+select * from log order by 1

@@ -61,6 +61,8 @@ UNSEEN_READS = {
     Use("FunctionParameter.argType", "TypeName", "arrayBounds"): "read from a copy",
     Use("ObjectWithArgs.objfuncargs", "FunctionParameter", "argType"): "objargs has the same types",
     Use("CompositeTypeStmt.typevar", "RangeVar", "inh"): "the grammar has no ONLY here",
+    Use("CreateDomainStmt.constraints", "CONSTR_CHECK", "is_enforced"): "NOT ENFORCED is a node of its own here",
+    Use("AlterDomainStmt.def", "CONSTR_CHECK", "is_enforced"): "the grammar has no NOT ENFORCED here",
 }
 
 

@@ -189,6 +189,8 @@ def read_column_options(ddl: Ddl, node: Node, table: str, into: Definition, owne
             word = constraint["contype"].removeprefix("CONSTR_").lower()
             raise QueryError(f"{word} columns are not supported on {owners}", "0A000")
     if any(constraint["contype"] == "CONSTR_DEFAULT" for constraint in given):
+        if column.generated_text is not None:
+            raise QueryError(f'column "{name}" inherits from generated column but specifies default', "42611")
         column.default_text = None
     _Constraints(table, column, into, nullability=None).read(given)
 

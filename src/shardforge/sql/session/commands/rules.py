@@ -12,9 +12,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final, Protocol
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.bind.dml.returning import row_aliases
 from shardforge.sql.bind.dml.view_columns import Ruled, changed_relations, refusal, rules_due, written_below
+from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn, Query
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.privileges import Need
@@ -95,14 +97,27 @@ class _Rewriting:
     def ask(self) -> tuple[Need, ...]:
         """Learn the types of the parameters, and the rights that the statement takes itself."""
         needs, right = self._environment.needs, _RIGHTS[self._event]
-        for query in filter(None, (self._rows.asked(), self._rows.asked_back())):
-            bind_statement({"SelectStmt": query}, self._environment)
+        bind_statement({"SelectStmt": self._rows.asked()}, self._environment)
+        self._ask_back()
         levels = (*self._views, self._relation)
         needs.relation(levels[0].id, right)
         for view, below in zip(self._views, levels[1:], strict=True):
             with needs.in_view(view):
                 needs.relation(below.id, right)
         return needs.listed()
+
+    def _ask_back(self) -> None:
+        """The same for RETURNING, which cannot name the old and the new row here. Raises: 0A000."""
+        query = self._rows.asked_back()
+        if query is None:
+            return
+        try:
+            bind_statement({"SelectStmt": query}, self._environment)
+        except QueryError as error:
+            unknown = error.sqlstate in ("42P01", "42703")
+            if unknown and row_aliases(Scope(Shared(self._environment)), self.inner["returningClause"]):
+                raise unsupported("OLD and NEW in RETURNING on a relation with rules") from None
+            raise
 
     def actions(self, rule: Rule) -> list[Node]:
         """The statements that a rule runs."""

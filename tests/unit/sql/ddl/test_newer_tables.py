@@ -1,0 +1,37 @@
+"""Where the forms of PostgreSQL 18 meet programs for 15. The answers of 18 itself are in golden/routines."""
+
+from __future__ import annotations
+
+from tests.inprocess import failure, run, run_script, running_node, session_of
+
+
+async def test_a_database_that_tells_15_leaves_the_names_of_not_nulls_to_checks() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(
+            session,
+            """CREATE TABLE t (a int NOT NULL, b int CONSTRAINT c NOT NULL, d int CONSTRAINT c NOT NULL);
+            ALTER TABLE t ADD CONSTRAINT t_a_not_null CHECK (a IS NOT NULL);
+            ALTER TABLE t DROP CONSTRAINT t_a_not_null; ALTER TABLE t DROP CONSTRAINT IF EXISTS t_a_not_null""",
+        )
+        assert (await failure(session, "INSERT INTO t VALUES (NULL, 1, 1)")).sqlstate == "23502"
+
+
+async def test_in_a_trigger_function_returning_new_still_means_the_variable() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(
+            session,
+            """CREATE TABLE t (a int); CREATE TABLE log (a int);
+            CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS
+                'BEGIN INSERT INTO log VALUES (0) RETURNING new.a + 1 INTO new.a; RETURN new; END';
+            CREATE TRIGGER early BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION f()""",
+        )
+        assert await run(session, "INSERT INTO t VALUES (5) RETURNING a") == [(6,)]
+
+
+async def test_the_old_row_is_refused_where_rules_hold() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(session, "CREATE TABLE t (a int); CREATE RULE r AS ON UPDATE TO t DO ALSO NOTIFY changed")
+        assert (await failure(session, "UPDATE t SET a = 1 RETURNING old.a")).sqlstate == "0A000"
