@@ -6,6 +6,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import (
@@ -190,14 +192,23 @@ def with_virtual_columns(
 
 def identity_of(catalog: CatalogSnapshot, table: Table, column: Column) -> tuple[Table, Column] | None:
     """The identity column whose sequence fills a column: itself, or that of a table above a partition."""
-    while not column.identity:
-        above = None if table.bound is None else catalog.table_by_id(table.bound.parent)
-        name = next((own.name for own in table.columns if own.id == column.id), None) if above else None
-        found = next((own for own in above.columns if own.name == name), None) if above else None
-        if above is None or found is None:
-            return None
-        table, column = above, found
-    return table, column
+    if table.bound is None:
+        return (table, column) if column.identity else None
+    stored = catalog.table_by_id(table.id) or table  # a statement may have it through a view, or `with_identities`
+    own = next((own for own in stored.columns if own.id == column.id), column)
+    if own.identity:
+        return table, own
+    above = catalog.table_by_id(table.bound.parent)
+    assert above is not None, "a partition's table exists while it does"
+    return next((identity_of(catalog, above, one) for one in above.columns if one.name == own.name), None)
+
+
+def with_identities(catalog: CatalogSnapshot, table: Table) -> Table:
+    """A partition with the identities of its table. Programs for versions before 17 may give it any value there."""
+    if table.bound is None or catalog.database.postgresql_version < 17:
+        return table
+    found = ((column, column.not_null and identity_of(catalog, table, column)) for column in table.columns)
+    return replace(table, columns=tuple(replace(own, identity=one[1].identity) if one else own for own, one in found))
 
 
 def column_default(column: Column, catalog: CatalogSnapshot) -> str | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from dataclasses import replace as replace_fields
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -28,6 +29,7 @@ from shardforge.sql.bind.dml.view_columns import (
 )
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import NO_RIGHT, RangeColumn, Scope, Visible
+from shardforge.sql.bind.tables import with_identities
 from shardforge.sql.bind.tree import AllowedRows, Expression, Filter, Relation, RowTest
 from shardforge.sql.catalog.descriptors import Column, Table, View
 
@@ -153,7 +155,9 @@ def target_of(scope: Scope, found: Table | View, alias: str, verb: str) -> Chang
         relation = written_below(scope.shared.catalog, relation, verb)
         with needs.in_view(views[0]):
             needs.relation(relation.id, right)
-    return through_views(relation, views, alias)
+    if isinstance(relation, View) or relation.bound is None:
+        return through_views(relation, views, alias)
+    return replace_fields(through_views(with_identities(scope.shared.catalog, relation), views, alias), table=relation)
 
 
 def through_views(relation: Table | View, views: Sequence[View], alias: str) -> ChangeTarget:
