@@ -27,7 +27,7 @@ from shardforge.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end,
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
-from shardforge.sql.types.collation.values import key_type, keys_in
+from shardforge.sql.types.collation.values import key_type, keys_in, value_key
 from shardforge.storage.rows.key_columns import SORT_KEY, forms_of
 from shardforge.storedtypes import kind_of
 
@@ -148,7 +148,13 @@ class IndexSpace:
 
     def _entry_encoder(self, *, with_primary: bool) -> Callable[[Values, Values], bytes]:
         encode, keyed = self._encoder_of_keyed(with_primary=with_primary), self._keyed
-        return encode if keyed is None else lambda values, shard: encode(keyed(values), shard)
+        own = self.index.columns
+        if keyed is None or not (with_primary or any(part.order for part in own)):
+            return encode
+        if len(own) == 1 and not with_primary:  # a read by one text is the commonest
+            key = value_key(own[0].order, _value_type(self.table, own[0]))
+            return lambda values, shard: encode((None if values[0] is None else key(values[0]),), shard)
+        return lambda values, shard: encode(keyed(values), shard)
 
     def _encoder_of_keyed(self, *, with_primary: bool) -> Callable[[Values, Values], bytes]:
         suffix = self._primary if with_primary else []

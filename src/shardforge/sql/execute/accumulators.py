@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from operator import gt, itemgetter, lt
+from operator import itemgetter
 from typing import Any, Final, Protocol
 
 from shardforge.errors import unsupported
@@ -21,8 +21,7 @@ from shardforge.sql.execute.rows import key_function, values_function
 from shardforge.sql.execute.sorting import order_key
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.functions.aggregates.ordered_set import hypothetical_set
-from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate, extreme_by
-from shardforge.sql.types.collation.values import comparable
+from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate, extreme_in
 from shardforge.sql.types.registry import format_type
 
 COLLECTED_BYTES: Final = 400
@@ -50,8 +49,9 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
         types = direct + tuple(_sorted_value(key).type for key in call.order_by)
     else:
         types = tuple(arg.type for arg in call.args)
-    by = comparable(call.order, call.type) if call.order else None
-    found = aggregate(call.name, types, call.type) if by is None else extreme_by(by, gt if call.name == "max" else lt)
+    found = aggregate(call.name, types, call.type)
+    if call.order:
+        found = extreme_in(call.order, call.type, greatest=call.name == "max")
     if found is None and (call.direct_args or call.order_by):
         found = aggregate(call.name, types[len(direct) :] + direct, call.type)
     if found is None:

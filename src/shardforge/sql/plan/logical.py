@@ -225,9 +225,9 @@ def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
     match expression:
         case tree.ColumnRef(column=column):
             return column in columns
-        case tree.Call(strict=True, args=args, retset=False):
+        case tree.Call(strict=True, args=args, retset=False) | tree.CollatedCall(args=args):
             return any(is_null_with(arg, columns) for arg in args)
-        case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg):
+        case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg) | tree.CollationKey(arg=arg):
             return is_null_with(arg, columns)
         case tree.ScalarArrayOp(left=left, array=tree.ArrayExpr(elements=elements)) if elements:
             return is_null_with(left, columns)

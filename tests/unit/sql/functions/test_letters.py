@@ -39,7 +39,7 @@ async def test_a_database_reports_the_ctype_that_it_was_made_with() -> None:
         session = session_of(node)
         await run(session, "CREATE DATABASE plain TEMPLATE template0 LOCALE 'C'")
         await run(session, "CREATE DATABASE usual")
-        assert (await failure(session, "CREATE DATABASE other LC_CTYPE 'tr_TR'")).sqlstate == "0A000"
+        assert (await failure(session, "CREATE DATABASE other LC_CTYPE 'xx_YY'")).sqlstate == "42809"
         found = await run(
             session, "SELECT datname, datcollate, datctype FROM pg_database WHERE NOT datistemplate ORDER BY oid"
         )

@@ -32,6 +32,7 @@ from shardforge.sql.functions.numbers.numeric import numeric_add, numeric_div
 from shardforge.sql.functions.numbers.numeric_math import variance
 from shardforge.sql.functions.registry import load
 from shardforge.sql.types import float_arithmetic, oids
+from shardforge.sql.types.collation.values import comparable, key_type, value_key
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.numeric import EXACT
 from shardforge.sql.types.registry import is_array, sort_key
@@ -241,10 +242,20 @@ def _extreme(
         plain = _folded(lambda state, value: value if better(value, state) else state)
         best = max if better is operator.gt else min
         return replace(plain, many=lambda state, values: best(values) if state is None else best(state, *values))
-    return extreme_by(key, better)
+    return _extreme_by(key, better)
 
 
-def extreme_by(key: Callable[[Any], Any], better: Callable[[Any, Any], bool]) -> AggregateImplementation:
+def extreme_in(order: str, oid: int, *, greatest: bool) -> AggregateImplementation:
+    """Build min or max in an order of texts. It picks the value whose key the usual one would pick."""
+    better, key = operator.gt if greatest else operator.lt, comparable(order, oid)
+    if key_type(oid) == oids.RECORD:  # rows may differ in their fields' types, which their own functions refuse
+        pick = record_larger if greatest else record_smaller
+        return _extreme_by(value_key(order, oid), lambda new, old: pick(old, new) is new)
+    assert key is not None, "an order has keys"
+    return _extreme_by(key, better)
+
+
+def _extreme_by(key: Callable[[Any], Any], better: Callable[[Any, Any], bool]) -> AggregateImplementation:
     """Build min or max of values that are compared by their keys."""
 
     def step(state: Any, value: Any) -> Any:

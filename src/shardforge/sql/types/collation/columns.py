@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -11,13 +11,18 @@ import pyarrow.compute as pc
 from shardforge.sql.types.collation.orders import text_key
 from shardforge.sql.types.collation.weights import COUNTS, LEAST, OVERLOOKING, SEPARATOR, WEIGHTS, weights
 
+# Arrow takes longer to convert a value of Python than to compute with a thousand of its own.
+_COUNTS: Final = pa.array(COUNTS)
+_LENGTH_LIMIT, _FALSE = pa.scalar(len(COUNTS), pa.int32()), pa.scalar(False)
+_SEPARATOR, _NOTHING = pa.scalar(SEPARATOR), pa.scalar(b"")
+
 
 def column_keys(texts: pa.Array, order: str) -> pa.Array:
     """The key of each text, and NULL for NULL."""
     texts = texts.cast(pa.string())
     if order != WEIGHTS:
         return _one_by_one(texts, order)
-    is_plain = pc.and_(pc.string_is_ascii(texts), pc.less(pc.binary_length(texts), len(COUNTS))).fill_null(False)
+    is_plain = pc.and_(pc.string_is_ascii(texts), pc.less(pc.binary_length(texts), _LENGTH_LIMIT)).fill_null(_FALSE)
     if not is_plain.false_count:
         return _of_ascii(texts)
     others = pc.invert(is_plain)
@@ -37,19 +42,27 @@ def _of_ascii(texts: pa.Array) -> pa.Array:
     data, offsets = held[offsets[0] : offsets[-1]].to_pybytes(), offsets - offsets[0]
     signs = np.flatnonzero(np.frombuffer(data.translate(table.letters), np.uint8) == 0)
     without_signs = offsets - signs.searchsorted(offsets)
-    kinds = _cut(data.translate(table.kinds), offsets)
-    overlooked = sum(pc.count_substring(kinds, three).to_numpy() for three in OVERLOOKING)
+    overlooked = _overlooked(np.frombuffer(data.translate(table.kinds), np.uint8), offsets)
     cases = pc.ascii_rtrim(_cut(data.translate(table.cases, table.signs), without_signs).view(pa.string()), LEAST)
-    counts, letters = pa.array(COUNTS), np.diff(without_signs)
+    letters = np.diff(without_signs)
     return pc.binary_join_element_wise(
         _cut(data.translate(table.letters, table.signs), without_signs),
-        SEPARATOR,
-        counts.take(letters - overlooked),
+        _SEPARATOR,
+        _COUNTS.take(letters - overlooked),
         cases.view(pa.binary()),
-        counts.take(letters - pc.binary_length(cases).to_numpy()),
+        _COUNTS.take(letters - pc.binary_length(cases).to_numpy()),
         _cut(data.translate(table.characters), offsets),
-        b"",
+        _NOTHING,
     )
+
+
+def _overlooked(kinds: Any, offsets: Any) -> Any:
+    """How many accents of each text do not count."""
+    found = [
+        (kinds[:-2] == first) & (kinds[1:-1] == second) & (kinds[2:] == third) for first, second, third in OVERLOOKING
+    ]
+    starts = np.flatnonzero(np.logical_or(*found))
+    return np.maximum(starts.searchsorted(offsets[1:] - 2) - starts.searchsorted(offsets[:-1]), 0)
 
 
 def _cut(data: bytes, offsets: Any) -> pa.Array:

@@ -44,6 +44,7 @@ OVERLOOKING: Final = (b"00a", b"0-a")
 COUNTS: Final = tuple(SEPARATOR + bytes([byte]) for byte in range(LEAST[0], 255))
 """The ends of a level, by the number of least weights that they stand for."""
 _BACKWARD_RUN: Final = re.compile(f"[^{FORWARD}]{{2,}}")
+_DIGIT: Final = ord(BACKWARD)
 _KIND, _CONTRACTED = 5, 6
 _KEPT_BELOW: Final = 0x20000
 _PIECE: Final = 1024
@@ -103,7 +104,7 @@ class Weights:
             data = text.encode()
             letters, kinds = data.translate(self.letters, self.signs), data.translate(self.kinds)
             cases, count = data.translate(self.cases, self.signs).rstrip(LEAST), len(letters)
-            accents = COUNTS[count - kinds.count(OVERLOOKING[0]) - kinds.count(OVERLOOKING[1])]
+            accents = COUNTS[count - sum(map(kinds.count, OVERLOOKING)) if _DIGIT in kinds else count]
             characters = data.translate(self.characters)
             return b"".join((letters, SEPARATOR, accents, cases, COUNTS[count - len(cases)], characters))
         if len(text) <= _PIECE:
