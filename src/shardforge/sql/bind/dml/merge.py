@@ -172,7 +172,7 @@ class _Sides:
 
     def _insert(self, clause: Node, rows: Relation) -> Insert:
         """One row of VALUES for each of the rows."""
-        statement = {key: self._node[key] for key in ("relation", "returningClause") if key in self._node}
+        statement: Node = {key: self._node[key] for key in ("relation", "returningClause") if key in self._node}
         statement["override"] = clause.get("override", "OVERRIDING_NOT_SET")
         if "targetList" in clause:
             statement["cols"] = clause["targetList"]

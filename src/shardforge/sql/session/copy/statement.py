@@ -318,7 +318,7 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
     names, by_name = _columns_to_copy(table, column_list(node.get("attlist", [])))
     form = with_columns(form, node, names, table.name, by_name)
     parameters = [{"ParamRef": {"number": number + 1}} for number in range(len(names))]
-    insert = {
+    insert: Node = {
         "relation": {**relation, "unruled": True},
         "override": "OVERRIDING_SYSTEM_VALUE",
         "cols": [{"ResTarget": {"name": name}} for name in names],
