@@ -207,3 +207,7 @@ select ratio from base tablesample bernoulli (100) where id = 3
 create function renew() returns setof int language sql as 'merge into base using s on base.id = s.id when matched then update set a = 0 returning old.a'
 ---
 select renew()
+---
+create table words (word text)
+---
+with m as (merge into words using (select w collate "und-x-icu" w from unnest('{a,B}'::text[]) w) s on word = w when not matched and w < 'Z' then insert values (w) returning w, w < 'Z' early) select * from m order by w

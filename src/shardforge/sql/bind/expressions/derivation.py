@@ -62,8 +62,13 @@ class Derivation:
         self._known = {column: _implicit(name) for column, name in shared.collations.items()}
         self._sources: dict[ColumnId, tuple[Expression | ColumnId, ...]] = {}
         """The sources of the values of each subquery column."""
+        merged: set[int] = set()
         for node in nodes:
-            if type(node) is tree.VirtualScan:
+            if type(node) is tree.Merge:
+                merged.add(node.merged.name)
+            elif type(node) is tree.CteScan and node.name in merged:
+                continue  # the changes of a MERGE read its rows under the ids that they had before
+            elif type(node) is tree.VirtualScan:
                 self._known.update((column, _OF_CATALOG) for column, _ in node.columns)
             elif type(node) not in _EXPRESSIONS:
                 for column, (first, *others) in _made(node):
