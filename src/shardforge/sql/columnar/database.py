@@ -222,6 +222,7 @@ def _open(directory: Path | None, config: ColumnsConfig) -> tuple[Cursor, dict[i
 def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cursor:
     """A connection to the database in a file, or in memory."""
     import duckdb
+    from duckdb.func import ARROW
 
     settings: dict[str, Any] = {
         "threads": config.threads_used,
@@ -237,7 +238,7 @@ def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cu
     database = duckdb.connect(":memory:" if file is None else str(file), config=settings)
     if new:
         database.execute(f"BEGIN; {_SCHEMA} COMMIT")
-    database.create_function("sort_key", _sort_keys, ["VARCHAR", "VARCHAR"], "BLOB", type="arrow")
+    database.create_function("sort_key", _sort_keys, ["VARCHAR", "VARCHAR"], "BLOB", type=ARROW)
     # It makes sum(a) + b * count(*) of sum(a + b), in which an integer out of range goes unnoticed.
     database.execute("SET disabled_optimizers = 'aggregate_function_rewriter'")
     database.execute("SET enable_external_access = false")

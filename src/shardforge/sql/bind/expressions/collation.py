@@ -72,9 +72,12 @@ def ordered(bound: T, shared: Shared, table: Table | None = None) -> T:
 
 
 def _default_order(shared: Shared, table: Table | None) -> str | None:
-    if table is not None and (table.storage_id or not table.is_view):
+    """A table's own, also while it is being made and has no index yet. What only stands in for a table has none."""
+    if table is not None and (table.storage_id or table.indexes):
         return table.text_order
-    return "" if shared.catalog is None else shared.catalog.database.text_order
+    if shared.catalog is None:  # stored text is also read without one
+        return ""
+    return shared.catalog.database.text_order
 
 
 class _Ordering:

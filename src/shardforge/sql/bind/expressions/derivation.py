@@ -221,7 +221,8 @@ def _arguments(value: Any) -> Iterator[Expression]:
     if isinstance(value, tree.AggregateCall | tree.WindowCall):
         yield from value.args
         return
-    for name in branches(type(value)) or ():
+    kind: Any = type(value)
+    for name in branches(kind) or ():
         if name != "subject":  # the conditions of its CASE have it too
             yield from _within(getattr(value, name))
 
