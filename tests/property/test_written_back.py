@@ -149,7 +149,7 @@ def grouped(value: Any) -> Any:
 
     `a AND (b AND c)` is `a AND b AND c`: PostgreSQL's pretty form leaves out such brackets.
     """
-    if isinstance(value, tuple):
+    if type(value) is tuple:  # an interval is a named tuple, and has to stay one
         return tuple(grouped(item) for item in value)
     if not dataclasses.is_dataclass(value):
         return value

@@ -45,6 +45,7 @@ EDGES: dict[int, tuple[Any, ...]] = {
     oids.BPCHAR: ("", "a", "ab", "é b"),
     oids.DATE: (0, 1, -1, 59, 60, 366, 10_000, -20_000, -600_000, -730_200, 2_900_000),
     oids.TIMESTAMP: (0, -1, 1, 59 * DAY + 86_399_999_999, -20_000 * DAY + 3_600_000_000, 366 * DAY, -730_200 * DAY),
+    oids.BYTEA: (b"", b"\0", b"a", b"a\0", b"\x7f", b"\x80", b"\xff" * 13),
     oids.UUID: (bytes(16), bytes(15) + b"\1", b"\xff" * 16),
 }
 EDGES[oids.TIMESTAMPTZ] = EDGES[oids.TIMESTAMP]
@@ -201,6 +202,8 @@ def test_duckdb_gives_what_python_gives(
 
 def _stored(value: Any, type_oid: int) -> str:
     """A value as the copy has it."""
+    if type_oid == oids.BYTEA:  # only the keys of a collation have this type
+        return "NULL::BLOB" if value is None else f"from_hex('{value.hex()}')"
     if type_oid == oids.NUMERIC:
         return "NULL::DECIMAL(20,3)" if value is None else f"{value}::DECIMAL(20,3)"
     if value is not None and type_oid == oids.DATE:
