@@ -177,8 +177,7 @@ class Compiler:
         hashing = joins.HashJoin(
             kind, look_ups.columns, lefts, right, hashed.left_keys, hashed.right_keys, hashed.condition
         )
-        counted = [AccessReader(look_ups.right.node.table, access, {}) for access in hashed.counted]
-        return AdaptiveJoin(look_ups, hashing, hashed.after, counted, hashed.pace)
+        return AdaptiveJoin(look_ups, hashing, hashed)
 
     def _adaptive(self, node: Node) -> Operator:
         match node:

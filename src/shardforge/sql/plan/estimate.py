@@ -92,9 +92,16 @@ class Estimates:
 
     def table_rows(self, table: Table) -> float:
         """The rows of a table."""
-        statistics = self._catalog.statistics_of(table)
-        rows = table.row_estimate if statistics is None else statistics.rows
+        rows = self._counted_rows(table)
         return DEFAULT_ROWS if rows < 0 else max(rows, 1.0)
+
+    def is_measured(self, table: Table) -> bool:
+        """Whether a sample has seen rows of the table. If not, a load may just have brought any number."""
+        return self._counted_rows(table) > 0
+
+    def _counted_rows(self, table: Table) -> float:
+        statistics = self._catalog.statistics_of(table)
+        return table.row_estimate if statistics is None else statistics.rows
 
     def of_index(self, table: Table, index: Index) -> IndexStatistics | None:
         """The statistics of an index."""

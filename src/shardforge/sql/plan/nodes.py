@@ -299,6 +299,7 @@ class Hashed(NamedTuple):
     """The hash join that takes the rest of the left rows when more than `after` have been looked up.
 
     It takes them sooner if one of the `counted` accesses of its table has at most `pace` entries for each left row.
+    It takes them later if `unmeasured` has too many: that reads a whole table whose size is only a guess.
     """
 
     after: int
@@ -308,6 +309,7 @@ class Hashed(NamedTuple):
     condition: Expression | None
     counted: tuple[Access, ...]
     pace: float
+    unmeasured: Access | None
 
 
 @plan_node

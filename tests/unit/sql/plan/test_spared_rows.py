@@ -96,3 +96,16 @@ async def test_a_text_search_parses_its_rows_again_only_where_the_index_cannot_t
             parsed.clear()
             rows = await run(session, f"SELECT id FROM t WHERE to_tsvector('english', body) @@ '{query}' ORDER BY 1")
             assert ([row[0] for row in rows], bool(parsed)) == (expected, is_checked), query
+
+
+async def test_a_join_does_not_hash_a_large_table_whose_size_is_not_known() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(
+            session,
+            """CREATE TABLE account (id int PRIMARY KEY, balance int) WITH (autovacuum_enabled = false);
+            INSERT INTO account SELECT n, 1 FROM generate_series(1, 10000) n;
+            PREPARE total (int[]) AS SELECT sum(balance) FROM unnest($1) u (id) JOIN account USING (id)""",
+        )
+        keys = ",".join(map(str, range(1, 501)))
+        assert await answer_and_rows_read(session, f"EXECUTE total('{{{keys}}}')") == ([(500,)], 500)

@@ -11,24 +11,27 @@ from shardforge.sql.execute.index_join import IndexJoin
 from shardforge.sql.execute.joins import HashJoin
 from shardforge.sql.execute.operators import Expectant, Operator
 from shardforge.sql.execute.pairs import entries_up_to
+from shardforge.sql.plan.nodes import Hashed
 
 FIRST_ENTRIES: Final = 100
 """The right side is not counted before so many of its entries would make hashing the cheaper way."""
 GROWTH: Final = 4
+HASHED_FOR_A_LOOK_UP: Final = 8
+"""A table of unknown size is hashed once it has at most so many rows for each that was looked up."""
 
 
 class AdaptiveJoin(Operator):
     """See `nodes.Hashed`."""
 
-    def __init__(
-        self, look_ups: IndexJoin, hashing: HashJoin, after: int, counted: list[AccessReader], pace: float
-    ) -> None:
+    def __init__(self, look_ups: IndexJoin, hashing: HashJoin, plan: Hashed) -> None:
         super().__init__(look_ups.columns)
         self.look_ups = look_ups
         self.hashing = hashing
-        self.after = after
-        self.counted = counted
-        self.pace = pace
+        self.after = plan.after
+        self.pace = plan.pace
+        table = look_ups.right.node.table
+        self.counted = [AccessReader(table, access, {}) for access in plan.counted]
+        self.unmeasured = None if plan.unmeasured is None else AccessReader(table, plan.unmeasured, {})
         self.has_effects = look_ups.has_effects
 
     def first_scan(self) -> Operator | None:
@@ -49,6 +52,7 @@ class _FirstRows(Cursor):
         self._join = join
         self._run = run
         self._taken = 0
+        self._after = join.after
         self._due = FIRST_ENTRIES
         self.kept: list[Row] | None = None
 
@@ -56,11 +60,18 @@ class _FirstRows(Cursor):
         rows = await self._source.next(goal)
         if rows is not None:
             self._taken += len(rows)
-            most = int(self._taken * self._join.pace)
-            if self._taken > self._join.after or (most >= self._due and await self._right_has_at_most(most)):
+            if await self._hashing_pays():
                 self.kept = rows
                 return None
         return rows
+
+    async def _hashing_pays(self) -> bool:
+        if self._taken <= self._after:
+            most = int(self._taken * self._join.pace)
+            return most >= self._due and await self._right_has_at_most(most)
+        self._after = GROWTH * self._taken
+        unmeasured, most = self._join.unmeasured, HASHED_FOR_A_LOOK_UP * self._taken
+        return unmeasured is None or await entries_up_to(unmeasured, self._run, most) <= most
 
     async def _right_has_at_most(self, most: int) -> bool:
         self._due = GROWTH * most

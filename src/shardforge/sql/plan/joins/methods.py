@@ -145,7 +145,10 @@ class Step:
             after = max(round(building / each / 2), _LOOKUPS_MIN)
             pace = each / 2 / (costs.ENTRY + costs.FETCH + costs.KEEP)
             lefts, rights = zip(*pairs, strict=True)
-            hashed = nodes.Hashed(after, right, lefts, rights, walk.conjunction(rest), _narrowed(right), pace)
+            unmeasured = None if self._context.estimates.is_measured(scan.table) else _whole_access(right)
+            hashed = nodes.Hashed(
+                after, right, lefts, rights, walk.conjunction(rest), _narrowed(right), pace, unmeasured
+            )
             if left.rows > after:
                 work = after * each + building + left.rows * (costs.PASS + self._tests)
         return nodes.IndexJoin(
@@ -267,6 +270,13 @@ def _narrowed(node: Node) -> tuple[Access, ...]:
         case nodes.Project(input=inner):
             return _narrowed(inner)
     return ()
+
+
+def _whole_access(node: Node) -> Access | None:
+    """The access by which a plan of one table reads all its rows."""
+    if isinstance(node, nodes.Project):
+        return _whole_access(node.input)
+    return node.access if isinstance(node, nodes.TableScan) and node.access.whole else None
 
 
 def _is_certain(node: Node) -> bool:
