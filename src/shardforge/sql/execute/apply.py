@@ -43,7 +43,7 @@ _UNKNOWN = object()
 
 @dataclass(frozen=True, slots=True)
 class Collected:
-    """The rows of an ANY or ALL subquery; `members` is set when the test is membership."""
+    """The rows that a subquery's test is applied to; `members` is set when the test is membership."""
 
     rows: list[Row]
     members: Container[Any] | None = None
@@ -100,11 +100,13 @@ class _Subquery:
         kind = self._kind
         if kind == "exists":
             return bool(await self._first_rows(1, run))
-        if kind == "scalar":
+        if kind in ("scalar", "row"):
             found = await self._first_rows(2, run)
             if len(found) > 1:
                 raise QueryError("more than one row returned by a subquery used as an expression", "21000")
-            return found[0][0] if found else None
+            if not found:
+                return None
+            return found[0][0] if kind == "scalar" else Collected(found)
         if kind == "array":
             with Account(run) as account:
                 values = frozen(map(operator.itemgetter(0), await self._inner.all_rows(run, account)))
