@@ -130,7 +130,7 @@ def of_identities(tables: Iterable[Table]) -> Iterator[Finding]:
         what, alter = f"table {table.name}", f"ALTER TABLE {table.name}"
         if not table.logged:
             why = "--finish copies an unlogged table while writes stand"
-            yield Finding(what, why, f"{alter} SET LOGGED", blocks=False)
+            yield Finding(what, why, f"{alter} SET LOGGED" if table.can_be_logged else "", blocks=False)
         elif not table.identified:
             identity = f"USING INDEX {quote_identifier(table.keys[0].name)}" if table.keys else "FULL"
             remedy = f"{alter} REPLICA IDENTITY {identity}" if table.keys or table.can_be_full else ""

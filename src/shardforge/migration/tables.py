@@ -28,6 +28,9 @@ _INDEXES: Final = """
         indisunique AND indimmediate AND indisvalid AND indpred IS NULL AND indexprs IS NULL
     FROM pg_index JOIN pg_class c ON c.oid = indexrelid
     WHERE indrelid = ANY (%s::oid[]) AND (indisunique OR indisexclusion) ORDER BY NOT indisprimary, relname"""
+_NEED_UNLOGGED: Final = """
+    SELECT conrelid FROM pg_constraint JOIN pg_class c ON c.oid = confrelid
+    WHERE relpersistence = 'u' AND conrelid <> confrelid"""
 _CLASSES: Final = "SELECT c.oid::text, nspname FROM pg_opclass c JOIN pg_namespace n ON n.oid = opcnamespace"
 
 
@@ -70,6 +73,8 @@ class Table(NamedTuple):
     """Whether REPLICA IDENTITY FULL can be published. With a virtual column, the source would refuse updates."""
     skips_conflicts: bool
     """Whether it allows ON CONFLICT DO NOTHING."""
+    can_be_logged: bool = True
+    """SET LOGGED is refused while one of its foreign keys names another unlogged table."""
 
     @property
     def key(self) -> Key | None:
@@ -111,6 +116,7 @@ def tables_of(server: Server) -> dict[str, Table]:
         parts = tuple(columns[oid][number] for number in numbers.split()[: len(operators)]) if plain else ()
         if parts and all(part.not_null and part.generated in sent for part in parts):
             keys[oid].append(Key(name, parts, operators, primary, chosen))
+    need_unlogged = {oid for (oid,) in server.rows(_NEED_UNLOGGED)}
     found = (
         Table(
             quote_qualified(schema, name),
@@ -122,6 +128,7 @@ def tables_of(server: Server) -> dict[str, Table]:
             identity,
             can_be_full=all(column.generated != "v" for column in columns[oid].values()),
             skips_conflicts=all(at_once and not has_rules for at_once in immediate[oid]),
+            can_be_logged=oid not in need_unlogged,
         )
         for oid, schema, name, storage, logged, identity, has_rules in tables
     )

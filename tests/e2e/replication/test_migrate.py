@@ -13,6 +13,7 @@ from functools import partial
 import psycopg
 import pytest
 
+from shardforge.migration.obstacles import of_identities
 from shardforge.migration.rows import differing
 from shardforge.migration.servers import Server
 from shardforge.migration.tables import tables_of
@@ -136,3 +137,13 @@ def test_pgbench_moves_into_three_nodes_while_both_sides_fail(postgres, programs
     with pgbench(cluster.dsn, 100):
         history_grows(partial(psycopg.connect, postgres.dsn))
     assert "All 4 tables have equal digests" in typed(back, programs)
+
+
+def test_the_remedies_for_unlogged_tables_are_those_that_the_source_accepts(postgres):
+    with closing(Server("the source", postgres.dsn)) as source:
+        source.rows("CREATE UNLOGGED TABLE public.modes (id int PRIMARY KEY, parent int REFERENCES public.modes)")
+        source.rows("CREATE UNLOGGED TABLE public.locks (id int PRIMARY KEY REFERENCES public.modes)")
+        for table in ("modes", "locks"):
+            [remedy] = [one.remedy for one in of_identities(tables_of(source).values()) if one.remedy]
+            assert remedy == f"ALTER TABLE public.{table} SET LOGGED"
+            source.rows(remedy)
