@@ -30,25 +30,28 @@ SOURCE: Final = Path("src")
 PACKAGE: Final = "shardforge"
 
 COMPILED: Final = {
-    "": "ids json_texts keys statement_tallies telemetry",
+    "": "ids",
     "adapters": "blocking clock",
+    "encoding": "json_texts keys",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
-    "scheduler": "keytables sliced slices yielding",
+    "scheduler": "keytables sliced slices waiting yielding",
     "server": "begun formats sessions statement_log",
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": "backend connection conversation extended flow frontend output row_writer rows statement_timer",
     "shard": (
-        "access application consensus flushing lease log machine member peers proposals reader replica router turns "
-        "waiting weights"
+        "application client consensus flushing lease log machine member peers proposals reader replica router turns "
+        "weights"
     ),
-    "shard.leader": "commits endings garbage inbox leader load locking locks marks reads resolution service validation",
+    "shard.leader": (
+        "commits endings garbage inbox leader locking locks marks reads request_rate resolution service validation"
+    ),
     "shard.oracle": "authority client cluster_time timeline timestamps",
     "sql.bulk": "framing",
     "sql.catalog": "following store tablelocks",
     "sql.execute": (
-        "access accumulators aggregation apply context cursors distinct index_join joins operators "
-        "ordering pairs read_ahead row_reader rows scan_condition scans sorting usage"
+        "access accumulators context cursors ordering pairs read_ahead row_reader rows scan_condition usage"
     ),
+    "sql.execute.operators": "aggregation apply basic distinct index_join joins scans sorting",
     "sql.execute.expressions": "common_forms",
     "sql.execute.spilling": "merge_sort",
     "sql.execute.constraints": "basic",
@@ -70,6 +73,7 @@ COMPILED: Final = {
     "storage.rocksdb": "engine memory snapshot walk",
     "storage.rows": "fields packing rowcodec",
     "storage.wal": "format index log",
+    "telemetry": "counters statement_tallies",
     "txn": (
         "commit conditional_locks coordinator membership newest point_reads row_locks rows scan snapshots spans "
         "transaction writes"

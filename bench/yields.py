@@ -32,7 +32,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import registry as types
 from shardforge.storage.rows import valuecodec
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 
 T = TypeVar("T")
 Case = tuple[str, Callable[[], Callable[[], Any]]]

@@ -17,7 +17,7 @@ from xdist.scheduler import LoadFileScheduling
 
 from shardforge.adapters import logs
 from shardforge.scheduler import fast_paths, yielding
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 from tests.e2e.servers import logged_fast_path_failures
 from tests.peers import run
 from tests.yields import Counting

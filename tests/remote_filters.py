@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 from shardforge.errors import DatabaseError
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.cursors import ALL_ROWS
+from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.pairs import pairs
 from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
-from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.parse import parse
 from shardforge.sql.plan import nodes
 from shardforge.sql.session.session import Session

@@ -22,7 +22,7 @@ from shardforge.cluster.members import Member
 from shardforge.node.membership.address import ANNOUNCE, Announcement
 from shardforge.raft.messages import Message
 from shardforge.server.server import CANCEL
-from shardforge.shard import access, command
+from shardforge.shard import client, command
 from shardforge.shard.calls import Method
 from shardforge.shard.leader import messages
 from shardforge.shard.ledger import Ledger
@@ -34,7 +34,7 @@ from shardforge.txn.shards.shardmap import ShardRow
 from tests.paths import ROOT
 
 RECORDED = ROOT / "src" / "shardforge" / "sim" / "previous_forms.json"
-AS_BYTES = (CANCEL, access.LOCATE, messages.METHOD, transfer.METHOD, transfer.PRESENT)
+AS_BYTES = (CANCEL, client.LOCATE, messages.METHOD, transfer.METHOD, transfer.PRESENT)
 """Methods that have no `Method`."""
 STORED = (command.Intent, command.Record, command.Applied, Ledger, Member, ClusterKey, ShardRow, Hold, Slot)
 

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from shardforge.encoding.keys import key_encoder
+from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.errors import QueryError
-from shardforge.keys import key_encoder
 from shardforge.sql.catalog.descriptors import Enum, EnumLabel
 from shardforge.sql.ddl.usertypes.enum_types import place_of
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import RowCodec
-from shardforge.storedtypes import ENUM_OIDS
 
 MOOD = ENUM_OIDS.start + 2 * 20000
 STEPS = st.lists(st.tuples(st.integers(0, 10**6), st.booleans(), st.booleans()), max_size=30)

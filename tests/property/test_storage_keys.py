@@ -10,8 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from shardforge.errors import QueryError
-from shardforge.keys import (
+from shardforge.encoding.keys import (
     BUCKETS,
     bucket_boundary,
     bucket_of,
@@ -28,6 +27,7 @@ from shardforge.keys import (
     range_prefix,
     shard_key_prefix,
 )
+from shardforge.errors import QueryError
 from shardforge.sql.types.json.codecs import ordered_object
 from shardforge.sql.types.values import Array, Interval, Jsonb, TimeTz
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from shardforge.encoding.keys import key_encoder
 from shardforge.ids import INFINITY
-from shardforge.keys import key_encoder
 from shardforge.scheduler import sliced
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine

@@ -474,7 +474,7 @@ def writes_before_the_resolution_of_what_is_there(monkeypatch):
 def large_writes_before_the_resolution_of_what_is_there(monkeypatch):
     commits_take_many_commands(monkeypatch)
     monkeypatch.setattr("shardforge.txn.commit.LARGE", 1)
-    monkeypatch.setattr("shardforge.shard.leader.loads.way_cleared", _at_once)
+    monkeypatch.setattr("shardforge.shard.leader.bulk_loads.way_cleared", _at_once)
     monkeypatch.setattr(Resolution, "first", lambda self, keys: None)
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from shardforge.shard.leader.messages import CommitAll, Decide, Finish, Inquire, Mark, TxnCall, Unlock
-from shardforge.shard.leader.rollcall import LIVING, ROLL_CALL
+from shardforge.shard.leader.reclaim import LIVING, ROLL_CALL
 from shardforge.shard.oracle.messages import Draw
 from tests.sim.scenes import Cluster, Held, SceneClient, boundary_of, run_scene, until
 

@@ -22,8 +22,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from shardforge.encoding.keys import bucket_boundary, bucket_of
 from shardforge.errors import DatabaseError
-from shardforge.keys import bucket_boundary, bucket_of
 from shardforge.scheduler.yielding import preemptible
 from shardforge.shard.calls import Method
 from shardforge.shard.descriptor import ShardDescriptor

@@ -16,7 +16,7 @@ from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.errors import DatabaseError
 from shardforge.raft.state import Raft
-from shardforge.shard.access import Shard
+from shardforge.shard.client import Shard
 from shardforge.shard.leader.messages import CommitAll
 from shardforge.shard.lease import Lease
 from shardforge.sim.clients import REFUSED, rows_of
@@ -27,7 +27,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.session.transaction.stale_reads import Past
 from shardforge.storage import mvcc
 from shardforge.txn.commit import CommitProcess
-from shardforge.txn.history import History
+from shardforge.txn.feeds.history import History
 from shardforge.txn.past import closed
 from shardforge.txn.past.store import FollowedShard
 from tests.sim.commit_scenes import SNAPSHOT, Stage, add, assert_fails, moment, play, read

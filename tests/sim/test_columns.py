@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from shardforge.config import Config
-from shardforge.node.serving_term import ServingTerm
+from shardforge.node.incarnation import ServingTerm
 from shardforge.sql.columnar import database, keeper, sharing
 from shardforge.sql.columnar.queries import ColumnarQueries
-from shardforge.txn import subscription
+from shardforge.txn.feeds import change_watcher
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
 ROWS = 400
@@ -31,7 +31,7 @@ def one_machine(monkeypatch: pytest.MonkeyPatch) -> None:
         return begin(services, *others[:-1], FIRST if services.host.node == FURTHER else None)
 
     monkeypatch.setattr(ServingTerm, "begin", begun)
-    monkeypatch.setattr(subscription, "HINTS_MAX", ROWS // 2)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", ROWS // 2)
     monkeypatch.setattr(keeper, "AHEAD_ROWS", 100)
     monkeypatch.setattr(database, "BATCH_ROWS", 100)
     monkeypatch.setattr(sharing, "MESSAGE_BYTES", 1000)

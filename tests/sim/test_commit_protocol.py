@@ -12,10 +12,10 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.raft.state import Raft
-from shardforge.shard.access import Shard
 from shardforge.shard.application import Application
+from shardforge.shard.client import Shard
 from shardforge.shard.files import MemoryFiles
-from shardforge.shard.leader import commits, endings, locking, rollcall, validation
+from shardforge.shard.leader import commits, endings, locking, reclaim, validation
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
@@ -90,7 +90,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
             Replica._role_changed, "self._changed()", "self.led_term = self.term * self.is_leader; self._changed()"
         ),
         mutated(Raft.lease_until_us, " or not self.committed_in_term", ""),
-        mutated(rollcall._take_office, "if await leader.ordered(", "if False and ("),
+        mutated(reclaim._take_office, "if await leader.ordered(", "if False and ("),
     ),
     "time before marks": (
         scenes.a_snapshot_begins_before_the_intents,
@@ -157,11 +157,11 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "older locks accepted": (
         scenes.a_lost_lock_is_claimed_at_the_next_leader,
-        mutated(rollcall._take_office, "Miss(Timestamp(0), (), ())", "Miss(0, (), list(replica.ledger.missed))"),
+        mutated(reclaim._take_office, "Miss(Timestamp(0), (), ())", "Miss(0, (), list(replica.ledger.missed))"),
     ),
     "roll calls are not logged": (
         scenes.a_lost_lock_is_claimed_at_the_next_leader,
-        patch.object(rollcall, "count_missed", _count_in_memory),
+        patch.object(reclaim, "count_missed", _count_in_memory),
     ),
     "late locks accepted": (
         scenes.a_grant_comes_after_the_next_roll_call,

@@ -11,8 +11,8 @@ from shardforge.shard.leader import watches
 from shardforge.shard.leader.messages import Finish, ReadChanges, VersionsIn
 from shardforge.shard.leader.watches import WAKE, Pull, Watch
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.txn import subscription
-from shardforge.txn.feed import Feed, changes
+from shardforge.txn.feeds import change_watcher
+from shardforge.txn.feeds.feed import Feed, changes
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
 from tests.unit.sql.session.test_changefeed import follow
 
@@ -86,7 +86,7 @@ def test_a_feed_goes_on_across_a_split_a_merge_and_a_crash(hints_max: int, monke
                 await client.run(UPDATE, UPDATE)
                 assert await counted(feed) == 3 * ROWS
 
-    monkeypatch.setattr(subscription, "HINTS_MAX", hints_max)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", hints_max)
     monkeypatch.setattr(watches, "PAGE_HINTS", 7)
     run_scene(scene)
 
@@ -104,7 +104,7 @@ def test_one_scan_serves_a_backlog_of_any_length(monkeypatch: pytest.MonkeyPatch
             assert cluster[1].instance.spill.used == 0
         assert counts[0] == counts[1] > 0
 
-    monkeypatch.setattr(subscription, "HINTS_MAX", 10)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", 10)
     run_scene(scene)
 
 

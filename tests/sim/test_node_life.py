@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from shardforge.errors import ConsensusError, DatabaseError
-from shardforge.node.serving_term import ServingTerm
+from shardforge.node.incarnation import ServingTerm
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until

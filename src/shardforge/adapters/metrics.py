@@ -26,7 +26,7 @@ from prometheus_client.registry import Collector
 
 from shardforge import __version__
 from shardforge.scheduler import fast_paths
-from shardforge.telemetry import COMPILED, LATENCY_BOUNDS, Histogram, Labelled, Telemetry
+from shardforge.telemetry.counters import COMPILED, LATENCY_BOUNDS, Histogram, Labelled, Telemetry
 
 StoreMetrics = Callable[[], Mapping[str, Any]]
 

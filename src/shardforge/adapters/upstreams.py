@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import NetworkError, QueryError
-from shardforge.shard.waiting import Signal
+from shardforge.scheduler.waiting import Signal
 
 if TYPE_CHECKING:
     from psycopg import AsyncConnection

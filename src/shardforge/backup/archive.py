@@ -30,7 +30,7 @@ from shardforge.backup.place import Place
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.shard.oracle.timeline import Segment, Timeline
-from shardforge.txn.history import Wanted
+from shardforge.txn.feeds.history import Wanted
 
 FORMAT: Final = 1
 HEADER: Final = "shardforge-backup.json"

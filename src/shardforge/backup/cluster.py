@@ -15,8 +15,8 @@ from shardforge.backup.plan import Selection
 from shardforge.ids import Timestamp
 from shardforge.shard.oracle.horizon import Hold
 from shardforge.shard.oracle.timeline import Segment, Timeline
-from shardforge.txn.history import Wanted
-from shardforge.txn.holds import OF_SLOT
+from shardforge.txn.feeds.history import Wanted
+from shardforge.txn.feeds.protected_timestamps import OF_SLOT
 
 HOLD_SECONDS = 900.0
 """How long old versions are kept for a backup that is not heard of."""

@@ -28,7 +28,7 @@ from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.shard.oracle.timeline import Timeline
-from shardforge.txn.history import Wanted
+from shardforge.txn.feeds.history import Wanted
 
 FILE_BYTES: Final = 32 << 20
 """A file ends with the block that reaches this."""

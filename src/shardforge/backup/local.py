@@ -21,9 +21,9 @@ from msgspec.structs import replace
 
 from shardforge.backup.cluster import HOLD_SECONDS, PAGE_BYTES, Held, Landing, Page, full_hold
 from shardforge.backup.plan import Contents, Plan, Planner, Selection
+from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError
 from shardforge.ids import Timestamp
-from shardforge.keys import meta_key, prefix_end
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.copied_pairs import Keys
@@ -36,7 +36,7 @@ from shardforge.sql.catalog.typenames import types_of
 from shardforge.sql.ddl.context import already_exists
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
-from shardforge.txn.history import Wanted
+from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.internal import transact
 from shardforge.txn.store import Store
 

@@ -12,8 +12,9 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from shardforge.encoding.keys import prefix_end
+from shardforge.encoding.storedtypes import RECORD_OIDS, ROW_OIDS
 from shardforge.errors import QueryError
-from shardforge.keys import prefix_end
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     PUBLIC_SCHEMA,
@@ -42,7 +43,6 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.typenames import types_below, types_of
 from shardforge.sql.pgdata import EXTENSION_OIDS, extension_of
-from shardforge.storedtypes import RECORD_OIDS, ROW_OIDS
 
 CATALOG_SPANS: Final = tuple((start, prefix_end(start)) for start in (codec.CATALOG_PREFIX, codec.SEQUENCE_PREFIX))
 """Where the rows are that a plan is made from."""

@@ -17,7 +17,7 @@ from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
 from shardforge.storage import mvcc
-from shardforge.txn.history import PAIRS_A_TURN
+from shardforge.txn.feeds.history import PAIRS_A_TURN
 
 Span = tuple[bytes, bytes]
 Rows = list[tuple[bytes, bytes]]

@@ -7,7 +7,7 @@ from typing import Final
 
 from shardforge.backup.cluster import Page
 from shardforge.errors import TransactionError
-from shardforge.txn.history import Wanted
+from shardforge.txn.feeds.history import Wanted
 
 PART_BYTES: Final = 8 << 20
 LISTS_MAX: Final = 16

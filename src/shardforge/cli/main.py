@@ -27,7 +27,7 @@ from shardforge.config import Config, ConfigError, entries, load, split_address
 from shardforge.config.loading import first_password
 from shardforge.config.values import with_port
 from shardforge.errors import DatabaseError
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 
 app = typer.Typer(
     help="ShardForge: a distributed, PostgreSQL-compatible SQL database.",

@@ -19,7 +19,7 @@ from shardforge.backup.state import moment_of
 from shardforge.backup.transfer import again
 from shardforge.ids import Timestamp
 from shardforge.shard.oracle.timeline import Segment
-from shardforge.txn.history import Wanted
+from shardforge.txn.feeds.history import Wanted
 from shardforge.v1 import database_pb2 as pb
 
 Call = Callable[[str, object, float | None], Awaitable[Any]]

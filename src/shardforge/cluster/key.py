@@ -14,8 +14,8 @@ from typing import Final
 import msgspec
 
 from shardforge.cluster.members import Member, present
+from shardforge.encoding.keys import meta_key
 from shardforge.ids import NodeId
-from shardforge.keys import meta_key
 
 KEY_ROW: Final = meta_key("cluster", "key")
 

@@ -15,9 +15,9 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge.cluster.liveness import Sight
+from shardforge.encoding.keys import meta_key
 from shardforge.errors import ConsensusError, QueryError, StorageError
 from shardforge.ids import NodeId
-from shardforge.keys import meta_key
 from shardforge.versions import OLDEST, ClusterVersion, newest_known_to
 
 ACTIVE = "active"

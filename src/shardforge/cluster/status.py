@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from shardforge.cluster.links import Link, in_words
 from shardforge.cluster.members import ACTIVE, Member, machine_count, odd
+from shardforge.encoding.keys import without_values
 from shardforge.ids import NodeId, ShardId
-from shardforge.keys import without_values
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import Span
 from shardforge.shard.oracle.clocks import is_far, offset_in_words

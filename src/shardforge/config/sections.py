@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from shardforge.config import values
 from shardforge.config.login_rules import AUTHENTICATIONS, Rule, checked_rules, rules_in
+from shardforge.config.resources import core_count, memory_bytes
 from shardforge.config.values import MIB
-from shardforge.resources import core_count, memory_bytes
 
 RESTART: Final = "restart"
 RELOAD: Final = "reload"

@@ -10,6 +10,7 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.errors import QueryError
 from shardforge.importer.choices import FileError, shown
 from shardforge.importer.columns import Column, Target, column_names
@@ -18,7 +19,6 @@ from shardforge.sql.columnar.arrow_texts import TextsOf, sql_type_of, texts_of
 from shardforge.sql.columnar.files import FileReader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import all_types, format_type, type_named
-from shardforge.storedtypes import element_of
 
 _MODIFIER: Final = re.compile(r"\(\d+(,-?\d+)?\)")
 _SHORT_NAMES: Final = {

@@ -5,7 +5,7 @@
 
     joining and belonging    membership/  keyring
     every node's duties      agent  reports  shard_leaders  admin  public  metrics  space
-    serving clients          term (when one begins and ends)  serving_term (what it has)  stale_reads
+    serving clients          term (when one begins and ends)  incarnation (what it has)  stale_reads
     stopping                 leadership
     the cluster controller   controller/
     after a loss             recovery  unreadable

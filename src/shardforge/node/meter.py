@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from shardforge.cluster.usage import ProcessUse, ShardUse
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Clock
-from shardforge.shard.leader.load import Load
+from shardforge.shard.leader.request_rate import Load
 
 WINDOW_NS = 900_000_000
 

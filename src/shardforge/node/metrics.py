@@ -20,7 +20,7 @@ from shardforge.shard.host import Host
 from shardforge.shard.oracle.clocks import is_far
 from shardforge.shard.replica import Replica
 from shardforge.storage.space import Pressure
-from shardforge.telemetry import Labelled
+from shardforge.telemetry.counters import Labelled
 
 MetricValues = Mapping[str, int | float | Labelled | Mapping[ShardId, int]]
 

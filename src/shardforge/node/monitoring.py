@@ -11,7 +11,7 @@ from shardforge.errors import NetworkError
 from shardforge.node.metrics import asked_of
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.siblings import Siblings
-from shardforge.telemetry import SAMPLE_SECONDS
+from shardforge.telemetry.counters import SAMPLE_SECONDS
 
 if TYPE_CHECKING:
     from shardforge.node.node import Node

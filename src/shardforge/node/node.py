@@ -61,7 +61,7 @@ from shardforge.sql.catalog.collations import libc_order
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
 from shardforge.storage.process_folders import require_whole
-from shardforge.telemetry import Telemetry
+from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.hosts import open_host
 from shardforge.txn.store import Store
 from shardforge.versions import ClusterVersion

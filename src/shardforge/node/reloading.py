@@ -17,7 +17,7 @@ from shardforge.config.values import is_wildcard
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
 from shardforge.server.tls import Certificates, read_certificates
-from shardforge.telemetry import Labelled
+from shardforge.telemetry.counters import Labelled
 
 WARNING_TIME: Final = timedelta(days=30)
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
-from shardforge.node.serving_term import ServingTerm
+from shardforge.node.incarnation import ServingTerm
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
-from shardforge.telemetry import Labelled
+from shardforge.telemetry.counters import Labelled
 
 _NAMES: Final = {
     "slot": ("slot_lost", "slot_active", "slot_behind_seconds", "slot_remaining_seconds"),

@@ -13,6 +13,7 @@ from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.raft.confchange import ConfChange
+from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.calls import NOTHING, A, Calls, Method, R
 from shardforge.shard.command import Absorb, Begin, Merge, Outcome, Seal, Split
@@ -20,7 +21,6 @@ from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
-from shardforge.shard.waiting import Signal, settle
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot
 from shardforge.storage.files import off_loop

@@ -24,7 +24,7 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.virtual import virtual_tables
-from shardforge.telemetry import Telemetry
+from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.past.closed import ClosedTimestamps, closed_now
 from shardforge.txn.past.store import PastStore, holds_all
 

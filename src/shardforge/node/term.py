@@ -25,15 +25,15 @@ from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders, Supervisor
+from shardforge.node.incarnation import ServingTerm
 from shardforge.node.keyring import Keyring
 from shardforge.node.leadership import hand_over
-from shardforge.node.serving_term import ServingTerm
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.stale_reads import StaleReads
 from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.shard.services import ShardServices
 from shardforge.sql.session.instance import Instance
-from shardforge.telemetry import Telemetry
+from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.store import Store
 
 RETRY_SECONDS: Final = 1.0

@@ -33,7 +33,7 @@ from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.parameters import usable
 from shardforge.sql.session.settings.roles import IDENTITY, NO_ROLE, ROLE
 from shardforge.sql.session.settings.values import Settings
-from shardforge.telemetry import Telemetry
+from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.store import Store
 
 SERVING_SECONDS = 10.0

@@ -13,9 +13,9 @@ from shardforge.server.statement_texts import counted_as
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
-from shardforge.statement_figures import Identity
-from shardforge.statement_tallies import Tally
-from shardforge.telemetry import Telemetry
+from shardforge.telemetry.counters import Telemetry
+from shardforge.telemetry.statement_metrics import Identity
+from shardforge.telemetry.statement_tallies import Tally
 
 _DEFINING: Final = (
     *("create", "alter", "drop", "grant", "rename", "comment", "define", "reassign", "refresh", "cluster"),

@@ -36,8 +36,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from shardforge.encoding.keys import meta_key
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
-from shardforge.keys import meta_key
 from shardforge.shard.descriptor import Span
 from shardforge.shard.ledger import Ledger, Roster
 from shardforge.storage import mvcc

@@ -19,7 +19,7 @@ from typing import Final
 from shardforge.errors import DatabaseError
 from shardforge.shard.full_disk import lacks_room
 from shardforge.shard.machine import StateMachine
-from shardforge.shard.surroundings import Surroundings
+from shardforge.shard.replica_context import Surroundings
 
 AGAIN_SECONDS: Final = 1.0
 REST: Final = 4

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from shardforge.encoding.keys import BUCKETS, bucket_boundary
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.keys import BUCKETS, bucket_boundary
 
 KEY_SPACE_START = b""
 KEY_SPACE_END = b"t"

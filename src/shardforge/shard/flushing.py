@@ -16,7 +16,7 @@ from shardforge.shard.consensus import FIRST
 from shardforge.shard.full_disk import lacks_room
 from shardforge.shard.log import ShardLog
 from shardforge.shard.machine import StateMachine
-from shardforge.shard.surroundings import Surroundings
+from shardforge.shard.replica_context import Surroundings
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, EngineError
 from shardforge.storage.files import is_full

@@ -27,12 +27,12 @@ from shardforge.shard.repair.reopen import Reopener
 from shardforge.shard.repair.salvage import read_everything
 from shardforge.shard.repair.scrub import Scrub
 from shardforge.shard.replica import Replica
+from shardforge.shard.replica_context import LogCounters, ReplicaOptions, Surroundings
 from shardforge.shard.rest import Rest
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.snapshot.rate_limit import Pace
 from shardforge.shard.snapshot.service import States
 from shardforge.shard.space import NodeSpace
-from shardforge.shard.surroundings import LogCounters, ReplicaOptions, Surroundings
 from shardforge.shard.turns import Turns
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError

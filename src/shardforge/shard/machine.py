@@ -23,8 +23,8 @@ from shardforge.shard.files import ShardFiles
 from shardforge.shard.full_disk import Room
 from shardforge.shard.ledger import ledger_of
 from shardforge.shard.log import ShardLog
+from shardforge.shard.replica_context import Surroundings
 from shardforge.shard.snapshot.transfer import Pins
-from shardforge.shard.surroundings import Surroundings
 from shardforge.shard.weights import assembles
 from shardforge.storage import mvcc
 from shardforge.storage.checks import Check

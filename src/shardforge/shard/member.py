@@ -29,8 +29,8 @@ from shardforge.shard.consensus import (
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles
 from shardforge.shard.machine import Opened, StateMachine
+from shardforge.shard.replica_context import Surroundings
 from shardforge.shard.snapshot.staging import SnapshotStager
-from shardforge.shard.surroundings import Surroundings
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 

@@ -49,8 +49,8 @@ from shardforge.shard.member import GroupMember
 from shardforge.shard.past_outcomes import outcomes_of
 from shardforge.shard.proposals import Done, Proposal, Proposals, Proposed
 from shardforge.shard.repair.online import Repair
+from shardforge.shard.replica_context import Surroundings
 from shardforge.shard.split import Division, division
-from shardforge.shard.surroundings import Surroundings
 from shardforge.shard.weights import are_ordinary, piece_bytes
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import NoSpaceError

@@ -9,21 +9,21 @@ from msgspec.structs import replace
 
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.ports import Blocking, Clock, Network
-from shardforge.shard.access import Access
+from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.calls import Calls
+from shardforge.shard.client import Access
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.host import Host
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.messages import Location
 from shardforge.shard.leader.reads import RemoteFilters, read_index_for
-from shardforge.shard.leader.rollcall import LIVING, ROLL_CALL, Claim
+from shardforge.shard.leader.reclaim import LIVING, ROLL_CALL, Claim
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.oracle.messages import Draw, Join, Leave, News, Renew, Reserve
 from shardforge.shard.oracle.timekeeper import Timekeeper
-from shardforge.shard.waiting import Tasks
 
 
 class Claimant(Protocol):

@@ -39,7 +39,7 @@ from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 from shardforge.storage.damage import DamageError
-from shardforge.telemetry import Telemetry
+from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.hosts import replica_options
 from shardforge.txn.store import Store
 from shardforge.versions import NEWEST, ClusterVersion, VersionState

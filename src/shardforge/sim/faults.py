@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.links import Link
 from shardforge.cluster.placement import Move
+from shardforge.encoding.keys import BUCKETS, bucket_boundary
 from shardforge.errors import QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.keys import BUCKETS, bucket_boundary
 from shardforge.shard.replica import Replica
 from shardforge.sim.clock_jumps import ClockJumps
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode

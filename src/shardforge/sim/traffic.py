@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from shardforge.cluster.placement import META_VOTERS
+from shardforge.encoding.keys import colocated_boundary
 from shardforge.ids import NodeId, ShardId
-from shardforge.keys import colocated_boundary
 from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.sim.cluster import FACTOR, STEADY, SimNode, end_all
 from shardforge.sim.network import Parcel

@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.ids import INFINITY, META_SHARD, Timestamp
+from shardforge.scheduler.waiting import settle
 from shardforge.scheduler.yielding import each, preemptible
-from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import KeyValue, Outcome
 from shardforge.shard.descriptor import Span
 from shardforge.shard.leader.commits import commit_now
@@ -38,7 +39,6 @@ from shardforge.shard.leader.messages import (
     Reads,
 )
 from shardforge.shard.leader.validation import CHECKS_A_TURN
-from shardforge.shard.waiting import settle
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command, largest_value
 from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import stream

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from shardforge.encoding.keys import BUCKETS, commit_key_prefix, prefix_end
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
-from shardforge.keys import BUCKETS, commit_key_prefix, prefix_end
 from shardforge.ports import Clock
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import PairsIn

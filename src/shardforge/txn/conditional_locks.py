@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.ids import Timestamp
-from shardforge.shard.access import Shard
+from shardforge.shard.client import Shard
 from shardforge.shard.leader.leader import Holder, Leader
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.storage.damage import DamageError

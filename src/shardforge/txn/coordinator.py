@@ -9,11 +9,12 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
+from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
 from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, ShardId, Timestamp, TxnId
-from shardforge.keys import meta_key
+from shardforge.scheduler.waiting import Tasks, ended
 from shardforge.scheduler.yielding import free_later
-from shardforge.shard.access import Access, Shard, ask_all
+from shardforge.shard.client import Access, Shard, ask_all
 from shardforge.shard.command import Clear
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START
 from shardforge.shard.files import ReadOnly
@@ -26,7 +27,6 @@ from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.oracle.timeline import Timeline
 from shardforge.shard.reader import too_old
-from shardforge.shard.waiting import Tasks, ended
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.records import SpentRecords

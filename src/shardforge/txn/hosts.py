@@ -16,7 +16,7 @@ from shardforge.shard.descriptor import initial_shards
 from shardforge.shard.files import DiskFiles, MemoryFiles, Shelf
 from shardforge.shard.host import FilesOf, Host
 from shardforge.shard.replica import Replica
-from shardforge.shard.surroundings import ReplicaOptions
+from shardforge.shard.replica_context import ReplicaOptions
 from shardforge.storage.engine import Compression
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.rocksdb.memory import SharedMemory

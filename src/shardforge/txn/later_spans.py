@@ -12,10 +12,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.ids import Timestamp
-from shardforge.shard.access import Shard
+from shardforge.scheduler.waiting import settle
+from shardforge.shard.client import Shard
 from shardforge.shard.leader.messages import Scanned, ScanSpans
 from shardforge.shard.router import Router
-from shardforge.shard.waiting import settle
 from shardforge.txn.scan import CHUNK_MAX, Chunk, Span
 
 SHARDS_MAX: Final = 16

@@ -14,9 +14,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.encoding.keys import BUCKETS
 from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.keys import BUCKETS
 from shardforge.shard.bootstrap import joined_shards
 from shardforge.shard.command import applied_of
 from shardforge.shard.description import described

@@ -16,14 +16,14 @@ from typing import Any, Final, TypeVar, cast
 
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId
-from shardforge.shard.access import PAUSE_SECONDS_MIN, UNREACHABLE_SECONDS
+from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.shard.calls import Method, packed, unpacked
+from shardforge.shard.client import PAUSE_SECONDS_MIN, UNREACHABLE_SECONDS
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.service import declared_dead
 from shardforge.shard.oracle.authority import LEASE_SECONDS
 from shardforge.shard.oracle.messages import Join, Leave, Renew
 from shardforge.shard.services import ShardServices
-from shardforge.shard.waiting import Signal, Tasks, settle
 from shardforge.txn.snapshots import Snapshots
 
 RENEW_SECONDS: Final = 0.5

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.yielding import ROWS, DeclinedError, yield_point
-from shardforge.shard.access import Shard
+from shardforge.shard.client import Shard
 from shardforge.shard.leader.messages import ReadKeys
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.coordinator import Coordinator

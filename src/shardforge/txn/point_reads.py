@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import ROWS, each, takes_long, yield_point
-from shardforge.shard.access import Access, Shard, ask_all
+from shardforge.shard.client import Access, Shard, ask_all
 from shardforge.shard.leader.messages import ReadKeys
 from shardforge.shard.reader import LargeRowError
 from shardforge.storage.damage import DamageError

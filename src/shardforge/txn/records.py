@@ -12,10 +12,10 @@ from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
-from shardforge.shard.access import Access, Shard
+from shardforge.scheduler.waiting import Signal
+from shardforge.shard.client import Access, Shard
 from shardforge.shard.leader.messages import ForgetRecords
 from shardforge.shard.leader.orphans import marked_in
-from shardforge.shard.waiting import Signal
 
 SECONDS: Final = 10.0
 RECORDS_MAX: Final = 2_000

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.shard.access import Shard, ask_all
+from shardforge.scheduler.waiting import ended
+from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.descriptor import Span
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder
 from shardforge.shard.leader.locks import LockStrength
@@ -32,7 +33,6 @@ from shardforge.shard.leader.messages import (
     Unlock,
 )
 from shardforge.shard.router import Router
-from shardforge.shard.waiting import ended
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import ABSENT, Entry
 from shardforge.txn.rows import HeldLock

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import takes_long, yield_now, yield_point
-from shardforge.shard.access import Shard
+from shardforge.shard.client import Shard
 from shardforge.shard.command import KeyValue
 from shardforge.shard.leader.messages import MovedError, Scanned, ScanPastDamage, ScanSpans
 from shardforge.shard.leader.reads import INTENTS_MAX

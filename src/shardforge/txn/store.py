@@ -14,21 +14,21 @@ from shardforge.config import Config
 from shardforge.errors import unsupported
 from shardforge.ids import META_SHARD, NodeId
 from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.host import FilesOf, Host
 from shardforge.shard.leader.reads import Passes
 from shardforge.shard.peers import NoPeers
 from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
-from shardforge.shard.waiting import Signal, Tasks
 from shardforge.storage.layout import DataDirectory
-from shardforge.txn.claims import Claims
 from shardforge.txn.commit_keys import CommitKeyCollector
 from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.history import History
-from shardforge.txn.holds import Holds
+from shardforge.txn.feeds.history import History
+from shardforge.txn.feeds.protected_timestamps import Holds
 from shardforge.txn.hosts import open_host, replica_options, report_failure
 from shardforge.txn.membership import Membership, join
+from shardforge.txn.reclaim import Claims
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.writes import WriteMemory
 

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from shardforge import __version__
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 from tests.e2e.commands import command
 from tests.e2e.servers import ServerProcess, free_port
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from shardforge.shard.access import Shard
+from shardforge.shard.client import Shard
 from shardforge.shard.leader import locking, reads
 from shardforge.shard.leader.messages import LockNext, ScanSpans
 from shardforge.txn import statement_locks

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from shardforge.errors import StorageError
-from shardforge.shard.access import UNREACHABLE_SECONDS
-from shardforge.shard.leader import rollcall
+from shardforge.shard.client import UNREACHABLE_SECONDS
+from shardforge.shard.leader import reclaim
 from shardforge.shard.leader.recovery import recover_marks
 from tests.sim.scenes import run_scene
 
@@ -29,7 +29,7 @@ def test_statements_wait_for_a_slow_leader_but_not_for_one_that_keeps_failing(re
         clients = [await cluster.session(node) for node in (1, 2, 3)]
         await clients[0].run("CREATE TABLE t (id int PRIMARY KEY)")
         keys = cluster.ids_in(1)
-        monkeypatch.setattr(rollcall, "recover_marks", recovery)
+        monkeypatch.setattr(reclaim, "recover_marks", recovery)
         await cluster.lead(1, cluster.leader_of(1) % 3 + 1)
         inserts = [client.start(f"INSERT INTO t VALUES ({keys.pop()})") for client in clients]
         assert await asyncio.gather(*inserts) == [outcome] * 3

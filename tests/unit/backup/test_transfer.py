@@ -8,7 +8,7 @@ from shardforge.backup.cluster import Page
 from shardforge.backup.transfer import LISTS_MAX, PART_BYTES, Parts
 from shardforge.errors import TransactionError
 from shardforge.ids import Timestamp
-from shardforge.txn.history import Wanted
+from shardforge.txn.feeds.history import Wanted
 
 WANTED = Wanted(Timestamp(0), Timestamp(5), Timestamp(5))
 

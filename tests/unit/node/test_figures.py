@@ -9,7 +9,7 @@ from shardforge.adapters.metrics import metrics_text
 from shardforge.ids import NodeId
 from shardforge.node import Node
 from shardforge.node.metrics import asked_of
-from shardforge.telemetry import Labelled
+from shardforge.telemetry.counters import Labelled
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
 from tests.three_nodes import Three, on_three, until

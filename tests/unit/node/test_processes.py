@@ -17,9 +17,9 @@ from shardforge.cli.cluster_tables import nodes
 from shardforge.cluster.members import LEFT, Member, further, superseded
 from shardforge.cluster.processes import WELL_SECONDS, Restarts, divided, settings_of
 from shardforge.config import MIB, Config, ConfigError, load
+from shardforge.config.resources import core_count
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
-from shardforge.resources import core_count
 from shardforge.server.handover import NO_ROOM, Intake, Links, Share
 from shardforge.server.listener import Callers, Listener, is_clients
 from shardforge.server.siblings import Siblings

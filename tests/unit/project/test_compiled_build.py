@@ -26,7 +26,7 @@ import shardforge
 from shardforge.adapters.clock import SystemClock
 from shardforge.scheduler import sliced
 from shardforge.storage.rows.rowcodec import RowCodec
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 from tests.inprocess import run, running_node, session_of
 from tests.paths import ROOT
 

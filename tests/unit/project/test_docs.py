@@ -17,11 +17,12 @@ from shardforge.cluster import links
 from shardforge.config import Config, entries, load
 from shardforge.config.sections import SYSTEM
 from shardforge.node import term
-from shardforge.shard import access
-from shardforge.shard.leader import rollcall
+from shardforge.shard import client
+from shardforge.shard.leader import reclaim
 from shardforge.shard.oracle import authority
 from shardforge.sql import pgdata
-from shardforge.txn import claims, commit
+from shardforge.txn import commit
+from shardforge.txn.reclaim import KEYS_A_PAGE
 from tests.paths import ROOT
 
 SOURCE = ROOT / "src" / "shardforge"
@@ -268,11 +269,11 @@ QUOTED = [
     ("clusters.md", "logins wait. | {:g} s |", authority.LEASE_SECONDS),
     ("clusters.md", "every shard. | {:g} s |", authority.LEASE_SECONDS + term.STANDBY_LOOKS * term.LOOK_SECONDS),
     ("clusters.md", "57P01. | {:g} s,", authority.LEASE_SECONDS + term.CUT_OFF_LOOKS * term.LOOK_SECONDS),
-    ("clusters.md", "40001. | {:g} s |", rollcall.ANSWER_SECONDS),
-    ("clusters.md", "57P03. | {:g} s |", access.UNREACHABLE_SECONDS),
+    ("clusters.md", "40001. | {:g} s |", reclaim.ANSWER_SECONDS),
+    ("clusters.md", "57P03. | {:g} s |", client.UNREACHABLE_SECONDS),
     ("clusters.md", "link has worked for {:g} s", links.PROBATION_ROUNDS * links.ROUND_SECONDS),
     ("clusters.md", "doubles up to {:g} s", links.PROBATION_ROUNDS_MAX * links.ROUND_SECONDS),
-    ("design/transactions.md", "each page of {:,} locks", claims.KEYS_A_PAGE),
+    ("design/transactions.md", "each page of {:,} locks", KEYS_A_PAGE),
     ("design/writes.md", "{:,} writes in one shard", commit.LARGE),
 ]
 

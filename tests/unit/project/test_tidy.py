@@ -131,7 +131,7 @@ PURE = (
     "sql/plan/",
     "sql/functions/",
     "sql/types/",
-    "keys.py",
+    "encoding/keys.py",
     "cluster/exclusion.py",
     "cluster/founding.py",
     "cluster/links.py",

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
-from shardforge import errors, keys
+from shardforge import errors
+from shardforge.encoding import keys
+from shardforge.encoding.json_texts import lexemes_text
 from shardforge.errors import QueryError
-from shardforge.json_texts import lexemes_text
 from shardforge.scheduler import sliced, yielding
 from shardforge.sql.functions.contrib import hstore
 from shardforge.sql.functions.json import binary_change as change

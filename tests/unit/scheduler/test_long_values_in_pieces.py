@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from shardforge import letters
+from shardforge.encoding import letters
+from shardforge.encoding.letters import folded
 from shardforge.errors import QueryError
-from shardforge.letters import folded
 from shardforge.scheduler import sliced
 from shardforge.sql.functions import bits
 from shardforge.sql.functions.arrays import basic as arrays

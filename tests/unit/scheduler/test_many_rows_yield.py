@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from shardforge.keys import prefix_end
+from shardforge.encoding.keys import prefix_end
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.txn import feed, subscription
+from shardforge.txn.feeds import change_watcher, feed
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
 from tests.pairs import pair
 from tests.peers import until
@@ -89,7 +89,7 @@ async def test_a_new_leader_takes_over_a_large_transaction():
 
 @pytest.mark.parametrize("remembered", [10, 2 * ROWS])
 async def test_a_feed_takes_a_transaction_of_many_rows(monkeypatch, remembered):
-    monkeypatch.setattr(subscription, "HINTS_MAX", remembered)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", remembered)
     async with running_node() as node:
         session = await filled(node)
         coordinator = node.instance.store.coordinator

@@ -12,8 +12,8 @@ from shardforge.scheduler import yielding
 from shardforge.server.pgwire import backend, output
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.execute.operators.sorting import Descending, sorter
 from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of
-from shardforge.sql.execute.sorting import Descending, sorter
 from shardforge.sql.functions.textsearch import parser as textsearch_parser
 from shardforge.sql.plan.explain_expressions import Namer
 from shardforge.sql.types import oids

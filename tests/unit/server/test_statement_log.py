@@ -7,9 +7,9 @@ import logging
 import asyncpg
 import pytest
 
-from shardforge import statement_tallies
-from shardforge.statement_figures import Identity
-from shardforge.statement_tallies import StatementTable
+from shardforge.telemetry import statement_tallies
+from shardforge.telemetry.statement_metrics import Identity
+from shardforge.telemetry.statement_tallies import StatementTable
 from tests.pairs import pair
 
 FIGURES = "SELECT query, calls, rows FROM pg_stat_statements WHERE query LIKE $1 ORDER BY 1"

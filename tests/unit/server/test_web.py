@@ -12,7 +12,7 @@ import pytest
 
 from shardforge.config.sections import AUTO_PORT
 from shardforge.server.web.rates import quantile, series
-from shardforge.telemetry import LATENCY_BOUNDS, Sample
+from shardforge.telemetry.counters import LATENCY_BOUNDS, Sample
 from tests.inprocess import MEMORY
 from tests.pairs import pair
 from tests.three_nodes import until

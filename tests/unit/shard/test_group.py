@@ -19,8 +19,8 @@ from shardforge.shard.descriptor import ShardDescriptor, initial_shards
 from shardforge.shard.files import MemoryFiles
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
+from shardforge.shard.replica_context import ReplicaOptions
 from shardforge.shard.rest import Rest
-from shardforge.shard.surroundings import ReplicaOptions
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by
 from tests.fabric import Fabric

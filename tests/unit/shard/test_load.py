@@ -1,6 +1,6 @@
 """How much is asked of a shard's leader, by whom, and of which keys."""
 
-from shardforge.shard.leader.load import SAMPLE, Load
+from shardforge.shard.leader.request_rate import SAMPLE, Load
 
 
 def test_the_sample_has_the_latest_keys_in_their_order() -> None:

@@ -274,7 +274,7 @@ def test_a_slow_reader_goes_on_on_another_node_when_the_replica_it_reads_is_remo
 
 
 @pytest.mark.interpreted
-@patch("shardforge.shard.access.UNREACHABLE_SECONDS", 0.05)
+@patch("shardforge.shard.client.UNREACHABLE_SECONDS", 0.05)
 def test_a_slow_reader_of_a_replica_that_is_nowhere_else_gets_an_error(tmp_path: Path) -> None:
     async def test(store: Store) -> None:
         await _put(store, *((b"h\x00\x30%04d" % number, b"x") for number in range(500)))

@@ -16,9 +16,9 @@ import pytest
 from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
+from shardforge.encoding.keys import bucket_boundary, meta_key, range_prefix
 from shardforge.errors import ConsensusError, StorageError, TransactionError
 from shardforge.ids import META_SHARD, NodeId
-from shardforge.keys import bucket_boundary, meta_key, range_prefix
 from shardforge.node.reports import Meter, report_of
 from shardforge.shard.application import Application
 from shardforge.shard.bootstrap import open_shards

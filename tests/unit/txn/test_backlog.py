@@ -8,16 +8,16 @@ from sortedcontainers import SortedSet
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.storage.spill import SpillSpace
-from shardforge.txn import backlog as backlogs
-from shardforge.txn import subscription
-from shardforge.txn.backlog import Backlog
+from shardforge.txn.feeds import backlog as backlogs
+from shardforge.txn.feeds import change_watcher
+from shardforge.txn.feeds.backlog import Backlog
 
 END = 1 << 60, b""
 
 
 @pytest.fixture(autouse=True)
 def little_memory(monkeypatch):
-    monkeypatch.setattr(subscription, "HINTS_MAX", 100)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", 100)
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -14,8 +14,8 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.node import Node
 from shardforge.shard.command import Collect
 from shardforge.storage import mvcc
-from shardforge.txn import history
-from shardforge.txn.history import Wanted
+from shardforge.txn.feeds import history
+from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.store import Store
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import until

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from shardforge.config.resources import memory_bytes
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.resources import memory_bytes
 from shardforge.txn.writes import FREE_BYTES, GRANT_BYTES, WRITE_BYTES, WriteBuffer, WriteMemory
 from tests.inprocess import MEMORY, run, running_node, session_of
 

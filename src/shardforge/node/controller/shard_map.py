@@ -20,13 +20,13 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from shardforge.encoding.keys import meta_key
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.keys import meta_key
 from shardforge.node.shard_leaders import CUT, ORDER, PAGE, SEAL, ShardLeaders
 from shardforge.ports import Clock
-from shardforge.shard.access import Access
 from shardforge.shard.calls import A, Method, R
+from shardforge.shard.client import Access
 from shardforge.shard.command import Absorb, Begin, Merge, Seal
 from shardforge.shard.descriptor import ShardDescriptor, Span, tiles
 from shardforge.shard.weights import size_of

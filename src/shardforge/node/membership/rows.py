@@ -13,7 +13,7 @@ from shardforge.cluster.members import (
     like_its_machine,
     member_key,
 )
-from shardforge.keys import meta_key
+from shardforge.encoding.keys import meta_key
 from shardforge.shard.calls import pack, unpack
 from shardforge.txn.shards.controller_term import ControllerTerm
 from shardforge.versions import OLDEST, ClusterVersion

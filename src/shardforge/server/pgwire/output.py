@@ -22,7 +22,7 @@ from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.types.encodings import UTF8
 
 if TYPE_CHECKING:
-    from shardforge.telemetry import Telemetry
+    from shardforge.telemetry.counters import Telemetry
 
 _SEVERITIES = {
     name: rank

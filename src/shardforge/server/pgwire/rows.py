@@ -14,7 +14,7 @@ from shardforge.sql.types.cells import CellWriter
 from shardforge.sql.types.encodings import text_sender
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.storage.rows.packing import packing_of
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 
 
 class Shape:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from itertools import pairwise
 
 from shardforge.scheduler.yielding import each
-from shardforge.telemetry import LATENCY_BOUNDS, SAMPLE_SECONDS, Sample
+from shardforge.telemetry.counters import LATENCY_BOUNDS, SAMPLE_SECONDS, Sample
 
 Series = dict[str, list[float | None]]
 

@@ -22,7 +22,7 @@ from shardforge.server.tls import web_context
 from shardforge.server.web.views import Signal, Views
 from shardforge.server.web.visitors import Credentials, Visitor, Visitors
 from shardforge.sql.session.process import Origin
-from shardforge.statement_figures import Identity
+from shardforge.telemetry.statement_metrics import Identity
 
 T = TypeVar("T")
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

@@ -25,7 +25,7 @@ from shardforge.sql.session.cluster.statements import Statements
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
-from shardforge.statement_figures import Figures, Identity
+from shardforge.telemetry.statement_metrics import Figures, Identity
 from shardforge.txn.store import Store
 
 T = TypeVar("T")

@@ -12,14 +12,14 @@ from functools import partial
 
 from shardforge.errors import DatabaseError, StorageError, TransactionError
 from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler.waiting import settle
 from shardforge.shard.command import AbortRecord, Commit, CommitRecord, KeyValue, Outcome, Prepare, record_of
+from shardforge.shard.leader.bulk_loads import mark_large, way_cleared
 from shardforge.shard.leader.endings import announce
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_locks
-from shardforge.shard.leader.loads import mark_large, way_cleared
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import DONE, Answer, CommitAll, Decide, Decided, Inquire, Mark, Reads, Settle
 from shardforge.shard.leader.validation import check_locks, check_reads, unchanged_now
-from shardforge.shard.waiting import settle
 from shardforge.storage.damage import DamageError
 
 

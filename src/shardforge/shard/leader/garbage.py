@@ -20,9 +20,9 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
+from shardforge.encoding.keys import prefix_end
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, ShardId, Timestamp
-from shardforge.keys import prefix_end
 from shardforge.ports import Clock
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import due, free_tree_later, tried

@@ -13,6 +13,7 @@ from typing import Final
 
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Network
+from shardforge.scheduler.waiting import settle
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.messages import (
     METHOD,
@@ -28,7 +29,6 @@ from shardforge.shard.leader.messages import (
     decode,
     encode,
 )
-from shardforge.shard.waiting import settle
 
 PATIENCE_LOOKS: Final = 4
 """A caller is told `Working` after so many looks."""

@@ -17,21 +17,21 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from shardforge.errors import DatabaseError, TransactionError, disk_full
 from shardforge.ids import Timestamp, TxnId, start_of
 from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.application import nothing_prepared
 from shardforge.shard.command import Command, Commit, CommitRecord, KeyValue, Outcome, Prepare, intent_at
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
-from shardforge.shard.leader.load import Load
 from shardforge.shard.leader.locks import LockStrength, LockTable
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import Answer, Call, Describe, Drawn, Location, MovedError
 from shardforge.shard.leader.pauses import loads_paused
+from shardforge.shard.leader.request_rate import Load
 from shardforge.shard.lease import Lease
 from shardforge.shard.proposals import Done
 from shardforge.shard.reader import LargeRowError, ShardReader
 from shardforge.shard.replica import Replica
-from shardforge.shard.waiting import Signal, Tasks, settle
 from shardforge.shard.weights import largest_value
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry

@@ -16,14 +16,14 @@ from typing import Any, Final
 from shardforge.errors import NetworkError
 from shardforge.ids import Timestamp, TxnId, start_of
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.access import Access
+from shardforge.shard.client import Access
 from shardforge.shard.command import WINDOW_RECORD
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.leader.endings import finish_slowly, forget_records
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import Bounds, ForgetRecords, ListMarked, Settle
-from shardforge.shard.leader.rollcall import LIVING, count_missed
+from shardforge.shard.leader.reclaim import LIVING, count_missed
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Sparse
 

@@ -10,22 +10,22 @@ from typing import Any, TypeAlias
 from shardforge.errors import TransactionError
 from shardforge.ids import NodeId, ShardId, start_of
 from shardforge.ports import Blocking, Clock
-from shardforge.shard.access import Access
+from shardforge.scheduler.waiting import settle
 from shardforge.shard.calls import Calls
+from shardforge.shard.client import Access
 from shardforge.shard.command import Command, Outcome
-from shardforge.shard.leader import commits, endings, loads, locking, messages, orphans, reads, stored, validation
+from shardforge.shard.leader import bulk_loads, commits, endings, locking, messages, orphans, reads, stored, validation
 from shardforge.shard.leader.garbage import GarbageCollector
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import CommitListener, Leader
 from shardforge.shard.leader.messages import Answer, Call, MovedError, TxnCall
 from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.leader.reads import RemoteFilters
-from shardforge.shard.leader.rollcall import begin_tenure
+from shardforge.shard.leader.reclaim import begin_tenure
 from shardforge.shard.leader.waits import LockWaits
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.replica import Replica
-from shardforge.shard.waiting import settle
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 
@@ -96,9 +96,9 @@ class Leaders:
             messages.Finish: endings.finish,
             messages.ListMarked: endings.list_marked,
             messages.ForgetRecords: endings.forget_records,
-            messages.Stream: loads.stream,
-            messages.Unmark: loads.unmark,
-            messages.Order: loads.order,
+            messages.Stream: bulk_loads.stream,
+            messages.Unmark: bulk_loads.unmark,
+            messages.Order: bulk_loads.order,
             stored.ReadPortion: stored.read_portion,
             stored.Measure: stored.measure,
         }

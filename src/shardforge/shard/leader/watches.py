@@ -15,13 +15,13 @@ from typing import Final, Protocol, TypeAlias
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, Timestamp
+from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
 from shardforge.shard.calls import Method
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import Answer, Bounds, Call
 from shardforge.shard.leader.service import Leaders
-from shardforge.shard.waiting import Signal
 
 PAGE_HINTS = 5000
 CHECK_SECONDS: Final = 10.0

@@ -18,6 +18,7 @@ from typing import Any, Final
 from shardforge.errors import ConsensusError
 from shardforge.ids import STARTS_MAX, NodeId, Timestamp
 from shardforge.ports import Clock
+from shardforge.scheduler.waiting import Signal, settle
 from shardforge.shard.command import WINDOW_ANCHOR, WINDOW_RECORD, Enrol, Outcome, Window, record_of
 from shardforge.shard.host import Host
 from shardforge.shard.leader.messages import MovedError
@@ -30,7 +31,6 @@ from shardforge.shard.oracle.timeline import Segment, Timeline
 from shardforge.shard.oracle.timeline_records import forgetting, recording, timeline_in
 from shardforge.shard.oracle.timestamps import TimestampOracle
 from shardforge.shard.replica import Replica
-from shardforge.shard.waiting import Signal, settle
 from shardforge.storage.damage import DamageError
 
 LEASE_SECONDS: Final = 3.0

@@ -13,7 +13,8 @@ from typing import Final, cast
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, Timestamp
-from shardforge.shard.access import Access, Shard
+from shardforge.scheduler.waiting import Tasks, settle
+from shardforge.shard.client import Access, Shard
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.messages import Call, MovedError
 from shardforge.shard.ledger import Roster
@@ -21,7 +22,6 @@ from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.horizon import Horizon
 from shardforge.shard.oracle.messages import Draw, Leave, News, Reserve
 from shardforge.shard.oracle.timeline import Timeline
-from shardforge.shard.waiting import Tasks, settle
 
 UNDER_WAY_MAX: Final = 4
 

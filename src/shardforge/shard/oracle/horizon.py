@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
+from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.keys import meta_key, prefix_end
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader
 

@@ -17,6 +17,7 @@ import msgspec
 
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
+from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.calls import Calls, Method
 from shardforge.shard.host import Host
 from shardforge.shard.oracle.authority import Authority, Term
@@ -33,7 +34,6 @@ from shardforge.shard.oracle.clocks import (
 from shardforge.shard.oracle.cluster_time import JUMP_US, base_of
 from shardforge.shard.oracle.timeline import SLOWNESS
 from shardforge.shard.oracle.timestamps import WINDOW_US
-from shardforge.shard.waiting import Tasks
 from shardforge.versions import ClusterVersion
 
 ROUND_SECONDS: Final = 1.0

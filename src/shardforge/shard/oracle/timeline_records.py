@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.ids import Timestamp
-from shardforge.keys import meta_key, prefix_end
 from shardforge.shard.command import WINDOW_RECORD, Forget, Window, decode_record
 from shardforge.shard.oracle.timeline import Segment, Timeline
 from shardforge.storage import mvcc

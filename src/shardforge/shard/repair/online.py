@@ -24,7 +24,7 @@ from shardforge.shard.consensus import LogReader, encode_membership, found
 from shardforge.shard.log import ShardLog
 from shardforge.shard.machine import StateMachine
 from shardforge.shard.past_outcomes import changes_rows_only
-from shardforge.shard.surroundings import Surroundings
+from shardforge.shard.replica_context import Surroundings
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineError

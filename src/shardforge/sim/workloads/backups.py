@@ -27,7 +27,7 @@ from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.true_time import Step, TrueTime
 from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
-from shardforge.txn.history import Wanted
+from shardforge.txn.feeds.history import Wanted
 
 ACCOUNTS = 4
 OPENING_BALANCE = 100

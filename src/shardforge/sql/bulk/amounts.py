@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.leader.messages import Call
 from shardforge.shard.leader.stored import Measure
 from shardforge.sql.catalog.keyspace import IndexSpace, Span

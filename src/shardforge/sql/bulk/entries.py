@@ -16,14 +16,14 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from shardforge import keys
+from shardforge.encoding import keys
+from shardforge.encoding.storedtypes import kind_of
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
 from shardforge.sql.types.collation.columns import column_keys
 from shardforge.sql.types.collation.values import key_type, value_key
 from shardforge.storage.rows.rowblocks import Column, Mask, of_matrix
 from shardforge.storage.rows.valuecodec import fixed, variable
-from shardforge.storedtypes import kind_of
 
 _WORDS: Final = ("int2", "int4", "int8", "oid", "date", "time", "timestamp")
 _TEXTS: Final = ("text", "bpchar")

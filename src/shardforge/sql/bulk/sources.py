@@ -16,7 +16,7 @@ import msgspec
 
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.shard.access import Shard
+from shardforge.shard.client import Shard
 from shardforge.shard.leader.messages import Close, MovedError
 from shardforge.shard.leader.stored import Portion, ReadPortion
 from shardforge.sql.bulk.amounts import amount_in, by_shard

@@ -19,8 +19,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from shardforge.encoding.keys import meta_key
 from shardforge.errors import StorageError
-from shardforge.keys import meta_key
 from shardforge.sql.catalog.descriptors import (
     CompositeType,
     Database,

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from shardforge.encoding.storedtypes import RECORD_OIDS, kind_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Span, storage_number
 from shardforge.sql.catalog.missing import missing_values
@@ -18,7 +19,6 @@ from shardforge.sql.catalog.numbers import Numbers
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
 from shardforge.storage.rows.rowcodec import RowCodec
-from shardforge.storedtypes import RECORD_OIDS, kind_of
 
 
 class _Index(NamedTuple):

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardforge.encoding.keys import prefix_end
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.keys import prefix_end
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, Role
 from shardforge.sql.catalog.relations import VirtualTables

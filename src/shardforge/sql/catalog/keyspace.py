@@ -21,15 +21,15 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from shardforge import keys
+from shardforge.encoding import keys
+from shardforge.encoding.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end, range_prefix
+from shardforge.encoding.storedtypes import kind_of
 from shardforge.errors import unsupported
-from shardforge.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end, range_prefix
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
 from shardforge.sql.types.collation.values import key_type, keys_in, value_key
 from shardforge.storage.rows.key_columns import SORT_KEY, forms_of
-from shardforge.storedtypes import kind_of
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS
 from shardforge.sql.catalog.codec import NameOf
 from shardforge.sql.catalog.descriptors import (
     DEFAULT_CTYPE,
@@ -26,7 +27,6 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, Descriptor
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.usertypes import base_of
-from shardforge.storedtypes import COMPOSITE_OIDS
 
 Described: TypeAlias = tuple[str, int, Descriptor]
 """An object's kind, its database's id, and what it is."""

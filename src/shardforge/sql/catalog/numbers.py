@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, ROW_OIDS, range_type_oid, subtype_of
 from shardforge.ids import TableId
 from shardforge.sql.catalog.collations import own_oid, renumbered
 from shardforge.sql.catalog.descriptors import (
@@ -54,7 +55,6 @@ from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.typenames import STORED_DOMAIN, STORED_FIELD, stored_field
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.types.registry import STORED_COMPOSITE, STORED_ENUM, STORED_RANGE
-from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, ROW_OIDS, range_type_oid, subtype_of
 
 _NAMED: Final = re.compile(
     rf"'(\d+)'(?=::reg[a-z]+)|(?<={re.escape(STORED_ENUM)})(\d+)|(?<={re.escape(STORED_RANGE)})(\d+)"

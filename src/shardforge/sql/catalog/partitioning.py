@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from shardforge.encoding.keys import KeyEncoder, key_encoder
 from shardforge.ids import TableId
-from shardforge.keys import KeyEncoder, key_encoder
 from shardforge.sql.functions.hashing import partition_hash
 from shardforge.sql.types.collation.values import key_type, keys_in
 

@@ -14,9 +14,9 @@ import logging
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
+from shardforge.encoding.keys import prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, TransactionError
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.keys import prefix_end
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog import codec

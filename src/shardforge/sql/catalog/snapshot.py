@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final, NamedTuple, TypeAlias, get_args
 
+from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql.catalog.descriptors import (
@@ -54,7 +55,6 @@ from shardforge.sql.catalog.usertypes import UserTypes
 from shardforge.sql.pgdata import INFORMATION_SCHEMA as INFORMATION
 from shardforge.sql.pgdata import extension_of
 from shardforge.sql.types.registry import extension_type
-from shardforge.storedtypes import is_composite
 
 _versions = count(1)
 

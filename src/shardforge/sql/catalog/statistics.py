@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.keys import meta_key
+from shardforge.encoding.keys import meta_key
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.storage.rows.rowcodec import RowCodec
 

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Final
 
+from shardforge.encoding.storedtypes import ENUM_OIDS, RANGE_OIDS, RECORD_OIDS, ROW_OIDS, element_of
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import own_oid
@@ -41,7 +42,6 @@ from shardforge.sql.types.registry import (
     format_type,
     type_by_oid,
 )
-from shardforge.storedtypes import ENUM_OIDS, RANGE_OIDS, RECORD_OIDS, ROW_OIDS, element_of
 
 STORED_DOMAIN: Final = "pg_catalog.domain_"
 """Stored text spells a domain as this prefix, its oid, and the oid of its base type."""

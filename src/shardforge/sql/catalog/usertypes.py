@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from shardforge.encoding.storedtypes import RANGE_OIDS, multirange_of
 from shardforge.sql.catalog.descriptors import CompositeType, Domain, Enum, EnumLabel, RangeType, UserType
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
-from shardforge.storedtypes import RANGE_OIDS, multirange_of
 
 
 def named_types(found: UserType) -> list[tuple[str, int]]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.sql.bind import tree
 from shardforge.sql.columnar.functions import INTEGERS
 from shardforge.sql.columnar.scalars import Scalars
 from shardforge.sql.columnar.values import Kind, Ratio, UnfitError, Value
 from shardforge.sql.types import oids
-from shardforge.storedtypes import element_of
 
 _SMALL: Final = (oids.INT2, oids.INT4)
 _VARIANCES: Final[dict[str, tuple[Kind, int]]] = {

@@ -8,6 +8,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from shardforge.encoding.storedtypes import element_of, kind_of
 from shardforge.sql.columnar.translate import Answer, Part
 from shardforge.sql.columnar.values import Kind
 from shardforge.sql.functions.numbers.numeric import numeric_div
@@ -15,7 +16,6 @@ from shardforge.sql.functions.numbers.numeric_math import variance_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.numeric import EXACT
 from shardforge.sql.types.values import Array
-from shardforge.storedtypes import element_of, kind_of
 
 if TYPE_CHECKING:
     import pyarrow as pa

@@ -12,6 +12,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from shardforge.encoding.storedtypes import ENUM_OIDS, element_of
 from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.columnar.layout import NUMERIC_DIGITS_MAX, scale_of
@@ -20,7 +21,6 @@ from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import format_type, output_function
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcolumns import DAYS_TO_2000, MICROS_TO_2000
-from shardforge.storedtypes import ENUM_OIDS, element_of
 
 Writer = Callable[[Sequence[Any]], pa.Array]
 

@@ -14,12 +14,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import format_type, output_function, type_by_oid
 from shardforge.storage.rows.rowcolumns import DAYS_TO_2000, MICROS_TO_2000
-from shardforge.storedtypes import element_of
 
 TextsOf = Callable[[pa.Array], pa.Array]
 """Turns an array into an array of strings."""

@@ -35,7 +35,7 @@ from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges, View
 from shardforge.sql.columnar.table_copy import Stored, TableCopy, definition_of, drop
 from shardforge.sql.types import oids
 from shardforge.storage.spill import SpillSpace
-from shardforge.txn.feed import Feed, NetChanges, UnknownChangesError
+from shardforge.txn.feeds.feed import Feed, NetChanges, UnknownChangesError
 
 if TYPE_CHECKING:
     import pyarrow as pa

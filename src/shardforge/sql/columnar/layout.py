@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge.encoding.storedtypes import kind_of
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.types import oids
-from shardforge.storedtypes import kind_of
 
 NUMERIC_DIGITS_MAX: Final = 38
 

@@ -20,7 +20,7 @@ from shardforge.sql.columnar.sharing import SharedCopy
 from shardforge.sql.columnar.translate import Answer, Translation, translate
 from shardforge.sql.columnar.values import UnfitError
 from shardforge.sql.execute.context import BATCH_ROWS, Run
-from shardforge.telemetry import Telemetry
+from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.coordinator import Isolation
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
@@ -25,7 +26,6 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.collation.icu import has_dotless_i
 from shardforge.sql.types.datetime.timezone import session_zone
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.storedtypes import element_of
 
 LIST_MAX: Final = 10_000
 """Values of a list that is written out for DuckDB."""

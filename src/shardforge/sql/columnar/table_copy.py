@@ -17,7 +17,7 @@ from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.columnar.layout import name_in_copy, number_of, type_in_copy
 from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges
 from shardforge.sql.types import oids
-from shardforge.txn.feed import NetChanges
+from shardforge.txn.feeds.feed import NetChanges
 
 if TYPE_CHECKING:
     import duckdb

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog import codec
@@ -48,7 +49,6 @@ from shardforge.sql.catalog.typenames import type_below, types_below, types_of
 from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.types.base import TypeSettings
-from shardforge.storedtypes import ROW_OIDS
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.versions import ClusterVersion, VersionGate
 

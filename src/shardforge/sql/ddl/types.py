@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.typenames import WrittenType, type_below_domain
@@ -23,7 +24,6 @@ from shardforge.sql.types.registry import (
     type_named,
     typmod_in,
 )
-from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 
 SERIALS: Final = {
     "serial": 23,

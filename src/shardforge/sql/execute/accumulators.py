@@ -16,9 +16,9 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
+from shardforge.sql.execute.operators.sorting import order_key
 from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.rows import key_function, values_function
-from shardforge.sql.execute.sorting import order_key
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.functions.aggregates.ordered_set import hypothetical_set
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate, extreme_in

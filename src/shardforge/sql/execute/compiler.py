@@ -4,35 +4,35 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from shardforge.sql.execute import (
-    aggregation,
-    apply,
-    counting,
-    ctes,
-    distinct,
-    functions,
-    joins,
-    locking,
-    operators,
-    scans,
-    sorting,
-    windows,
-)
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.adaptive.branches import Branch, Parameter
 from shardforge.sql.execute.adaptive.choice import Choice
 from shardforge.sql.execute.adaptive.join import AdaptiveJoin
 from shardforge.sql.execute.adaptive.race import Race, Rival
 from shardforge.sql.execute.adaptive.reserve import Reserve, may_compile_late
-from shardforge.sql.execute.catalog_scans import VirtualScan
 from shardforge.sql.execute.dml.change import compile_change
 from shardforge.sql.execute.dml.merge import Merge
 from shardforge.sql.execute.expressions import Layout
-from shardforge.sql.execute.index_join import IndexJoin
-from shardforge.sql.execute.merge_append import MergeAppend
-from shardforge.sql.execute.nearest import NearestRows
-from shardforge.sql.execute.operators import Operator
-from shardforge.sql.execute.ties import ByTies, Stretch
+from shardforge.sql.execute.operators import (
+    aggregation,
+    apply,
+    basic,
+    counting,
+    ctes,
+    distinct,
+    functions,
+    joins,
+    locking,
+    scans,
+    sorting,
+    windows,
+)
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.catalog_scans import VirtualScan
+from shardforge.sql.execute.operators.index_join import IndexJoin
+from shardforge.sql.execute.operators.merge_append import MergeAppend
+from shardforge.sql.execute.operators.nearest import NearestRows
+from shardforge.sql.execute.operators.ties import ByTies, Stretch
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.nodes import Node
 
@@ -75,17 +75,17 @@ class Compiler:
             case nodes.NearestScan():
                 return NearestRows(node)
             case nodes.VectorScan(scan=scan, race=race):
-                from shardforge.sql.execute.nearest_vectors import VectorRows  # loads numpy
+                from shardforge.sql.execute.operators.nearest_vectors import VectorRows  # loads numpy
 
                 return VectorRows(node, self.compile(race or scan))
             case nodes.NearestVectors(input=inner):
-                from shardforge.sql.execute.nearest_vectors import NearestVectors
+                from shardforge.sql.execute.operators.nearest_vectors import NearestVectors
 
                 return NearestVectors(node, self.compile(inner))
             case nodes.VirtualTableScan():
                 return VirtualScan(node)
             case nodes.ValuesScan(columns=columns, lists=lists):
-                return operators.ValuesScan(columns, lists)
+                return basic.ValuesScan(columns, lists)
             case nodes.GivenRows():
                 return self._given
             case nodes.FunctionScan():
@@ -101,11 +101,11 @@ class Compiler:
     def _operators(self, node: Node) -> Operator:
         match node:
             case nodes.Filter(input=inner, condition=condition):
-                return operators.Filter(self.compile(inner), condition)
+                return basic.Filter(self.compile(inner), condition)
             case nodes.Project(input=inner, columns=columns, outputs=outputs):
-                return operators.Project(self.compile(inner), columns, outputs)
+                return basic.Project(self.compile(inner), columns, outputs)
             case nodes.Materialize(input=inner):
-                return operators.Materialize(self.compile(inner))
+                return basic.Materialize(self.compile(inner))
             case nodes.ProjectSet(input=inner, columns=columns, outputs=outputs):
                 return functions.ProjectSet(self.compile(inner), columns, outputs)
             case nodes.Apply():
@@ -128,7 +128,7 @@ class Compiler:
             case nodes.Append(columns=columns, inputs=inputs, keys=keys) if keys:
                 return MergeAppend(columns, [self.compile(inner) for inner in inputs], keys)
             case nodes.Append(columns=columns, inputs=inputs):
-                return operators.Append(columns, [self.compile(inner) for inner in inputs])
+                return basic.Append(columns, [self.compile(inner) for inner in inputs])
         return self._joins_and_groups(node)
 
     def _joins_and_groups(self, node: Node) -> Operator:
@@ -172,7 +172,7 @@ class Compiler:
         return Reserve(node, _compiled) if self._wrap is None and may_compile_late(node) else self.compile(node)
 
     def _adaptive_join(self, look_ups: IndexJoin, kind: str, hashed: nodes.Hashed) -> Operator:
-        lefts = operators.GivenRows(look_ups.left.columns)  # the real ones have begun, and must not be narrowed
+        lefts = basic.GivenRows(look_ups.left.columns)  # the real ones have begun, and must not be narrowed
         right = self._in_reserve(hashed.right)
         hashing = joins.HashJoin(
             kind, look_ups.columns, lefts, right, hashed.left_keys, hashed.right_keys, hashed.condition

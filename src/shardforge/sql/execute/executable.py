@@ -30,7 +30,6 @@ from shardforge.sql.execute.context import (
     Running,
     portions,
 )
-from shardforge.sql.execute.ctes import with_changes
 from shardforge.sql.execute.cursors import ALL_ROWS, chunks
 from shardforge.sql.execute.dml.encoded import EncodedInsert, Portion
 from shardforge.sql.execute.dml.insert import Insert
@@ -40,9 +39,10 @@ from shardforge.sql.execute.fastpath.at_once import AtOnce, at_once
 from shardforge.sql.execute.fastpath.onerow import OneRow
 from shardforge.sql.execute.instrument import Counters
 from shardforge.sql.execute.large import LargeQuery
-from shardforge.sql.execute.locking import Choices, Restart
 from shardforge.sql.execute.open_query import open_query
-from shardforge.sql.execute.operators import Change
+from shardforge.sql.execute.operators.basic import Change
+from shardforge.sql.execute.operators.ctes import with_changes
+from shardforge.sql.execute.operators.locking import Choices, Restart
 from shardforge.sql.execute.precautions import precautions_for
 from shardforge.sql.plan import Plan
 from shardforge.sql.plan.stored_rows import with_stored_rows

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor
-from shardforge.sql.execute.operators import Expectant, Operator
-from shardforge.sql.execute.scans import TableScanOperator
+from shardforge.sql.execute.operators.basic import Expectant, Operator
+from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.plan.nodes import Node
 

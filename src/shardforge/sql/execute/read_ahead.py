@@ -19,7 +19,7 @@ from shardforge.sql.execute.cursors import Cursor, Listed
 from shardforge.sql.execute.pairs import Fetched, Spans, fetched
 
 if TYPE_CHECKING:
-    from shardforge.sql.execute.scans import TableScanOperator
+    from shardforge.sql.execute.operators.scans import TableScanOperator
 
 SHARE_MIN: Final = 16
 """The outer rows share a batch of entries. Each gets at least so many, if its scan wants them."""

@@ -14,7 +14,7 @@ from shardforge.sql.plan.stored_rows import STORED_ROW, covers
 from shardforge.sql.plan.table_forms import codec_of
 from shardforge.storage.rows.fields import KEY, ROW, FieldReader
 from shardforge.storage.rows.packing import Trimmer
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 
 ROW_KEY: Final = 0
 """The column number that stands for a row's key."""

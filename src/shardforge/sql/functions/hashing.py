@@ -12,6 +12,7 @@ from decimal import Decimal
 from functools import cache
 from typing import Any, Final
 
+from shardforge.encoding.storedtypes import element_of, kind_of, range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each, yield_point
@@ -23,7 +24,6 @@ from shardforge.sql.types.datetime.calendar import USECS_PER_DAY
 from shardforge.sql.types.network import network_of
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Range, Record
-from shardforge.storedtypes import element_of, kind_of, range_of, subtype_of
 
 HASHED_AT_ONCE = 12 * 200
 """The bytes hashed between two yields: a whole number of rounds."""

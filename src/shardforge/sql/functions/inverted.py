@@ -17,12 +17,12 @@ from hashlib import blake2b
 from itertools import product, takewhile
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from shardforge.keys import key_encoder
-from shardforge.letters import lower
+from shardforge.encoding.keys import key_encoder
+from shardforge.encoding.letters import lower
+from shardforge.encoding.storedtypes import element_of
 from shardforge.sql.functions.contrib import pg_trgm
 from shardforge.sql.types.contrib.vector_classes import DISTANCES
 from shardforge.sql.types.textsearch import Both, Word, parse_query
-from shardforge.storedtypes import element_of
 
 TERM_BYTES_MAX: Final = 128
 """Longer terms are kept by a digest."""

@@ -12,6 +12,7 @@ from functools import reduce
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
+from shardforge.encoding.storedtypes import range_of
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import each, yield_point
@@ -34,7 +35,6 @@ from shardforge.sql.types.ranges import (
     until,
 )
 from shardforge.sql.types.values import Array, Multirange, Range
-from shardforge.storedtypes import range_of
 
 Parts: TypeAlias = Sequence[Range]
 Relation: TypeAlias = Callable[[Bounds, Parts, Parts], bool]

@@ -3,7 +3,7 @@
 -- Stored keys depend on this table. Another version of Unicode would need a way to rebuild them.
 \pset fieldsep '\t'
 CREATE TEMP VIEW codes AS SELECT code FROM generate_series(1, 1114111) code WHERE code NOT BETWEEN 55296 AND 57343;
-\o ../../letters.tsv
+\o ../../encoding/letters.tsv
 SELECT name, (SELECT string_agg(to_hex(lower(run)) || '-' || to_hex(upper(run) - 1), ' ') FROM unnest(members) run)
 FROM (
     SELECT name, range_agg(int4range(code, code + 1)) AS members

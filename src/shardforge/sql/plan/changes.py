@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace as replace_struct
 
+from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
 from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import storable
@@ -37,7 +38,6 @@ from shardforge.sql.plan.table_changes import (
 )
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.storedtypes import RECORD_OIDS
 
 
 class ChangePlanner:

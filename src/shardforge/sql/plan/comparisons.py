@@ -6,6 +6,7 @@ from collections.abc import Collection, Sequence
 from functools import cache
 from typing import Any, NamedTuple
 
+from shardforge.encoding.storedtypes import element_of, kind_of
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -13,7 +14,6 @@ from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
 from shardforge.sql.plan.counterpart import counterpart
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.types.collation.orders import is_deterministic
-from shardforge.storedtypes import element_of, kind_of
 
 LESS, LESS_EQUAL, EQUAL, GREATER_EQUAL, GREATER = 1, 2, 3, 4, 5
 _FLIPPED = {

@@ -6,12 +6,12 @@ import math
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.plan.comparisons import strategy_of
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.types import oids
-from shardforge.storedtypes import element_of
 
 ROW: Final = 0.8
 """A row of a table that is read in order."""

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
-from shardforge.keys import key_encoder
+from shardforge.encoding.keys import key_encoder
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression

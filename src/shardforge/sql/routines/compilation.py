@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, resolve_type_name
 from shardforge.sql.bind.expressions import polymorphic
@@ -31,7 +32,6 @@ from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.variables import Names, Variable, row_fields
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
-from shardforge.storedtypes import is_composite
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from shardforge.encoding.storedtypes import multirange_of
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement, bind_value
 from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce
@@ -28,7 +29,6 @@ from shardforge.sql.routines.variables import Meaning
 from shardforge.sql.stored.rules import select
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type, is_row_type, type_by_oid
-from shardforge.storedtypes import multirange_of
 
 _QUERIES: Final = ("SelectStmt", "InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
 

@@ -27,7 +27,7 @@ from shardforge.sql.session.process import Process
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.storage.spill import SpillSpace
-from shardforge.telemetry import Telemetry
+from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.deadlock import DeadlockSearch
 from shardforge.txn.membership import Membership
 

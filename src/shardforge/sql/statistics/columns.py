@@ -14,13 +14,13 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from shardforge import keys
+from shardforge.encoding import keys
+from shardforge.encoding.storedtypes import kind_of
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.catalog.statistics import ColumnStatistics, value_codec
 from shardforge.sql.statistics.distinct import Series, distinct_values
 from shardforge.sql.types.collation.values import comparable
 from shardforge.storage.rows import valuecodec
-from shardforge.storedtypes import kind_of
 
 VALUE_BYTES_MAX: Final = 256
 """A longer value is counted, but is neither a common value nor a bound."""

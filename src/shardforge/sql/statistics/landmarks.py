@@ -6,7 +6,7 @@ with these keys cannot overlook it.
 
 from __future__ import annotations
 
-from shardforge.shard.access import Access
+from shardforge.shard.client import Access
 from shardforge.shard.leader.messages import LandmarksIn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace

@@ -16,7 +16,7 @@ from itertools import pairwise
 from random import Random
 from typing import Final, NamedTuple
 
-from shardforge.keys import prefix_end
+from shardforge.encoding.keys import prefix_end
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Span

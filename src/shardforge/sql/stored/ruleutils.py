@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, Final
 
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, is_composite
 from shardforge.errors import unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
@@ -29,7 +30,6 @@ from shardforge.sql.stored.json_syntax import JsonSyntax
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import STORED_RANGE, is_array, output_function, type_by_oid
 from shardforge.sql.types.registry import format_type as plain_format
-from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, is_composite
 
 UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, ANY = 705, 16, 23, 1700, 2205, 2276
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)

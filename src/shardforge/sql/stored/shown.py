@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
@@ -15,7 +16,6 @@ from shardforge.sql.catalog.typenames import extension_name, user_type_name, vis
 from shardforge.sql.stored.ruleutils import visible_names
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import UNNAMED, codec, find_type, format_type, type_by_oid
-from shardforge.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
 
 _STRING: Final = re.compile(r"""(?<![\w"$])E'((?:[^'\\]|\\.|'')*)'|'(?:[^']|'')*'|"(?:[^"]|"")*\"""", re.DOTALL)
 

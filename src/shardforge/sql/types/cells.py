@@ -23,13 +23,13 @@ from librt.strings import (
 )
 from mypy_extensions import i16, i32, i64, u8
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.datetime.timezone import session_zone, zone_names
 from shardforge.sql.types.encodings import UTF8
 from shardforge.sql.types.json import stored_text
 from shardforge.sql.types.registry import is_array
-from shardforge.storedtypes import element_of
 
 OTHER: Final = 0
 INT2: Final = 1

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, Final, TypeAlias
 
+from shardforge.encoding.storedtypes import range_of, subtype_of
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen, in_order
@@ -25,7 +26,6 @@ from shardforge.sql.types.json.long_trees import MANY, LongList, list_of
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern
 from shardforge.sql.types.values import Multirange, Range
-from shardforge.storedtypes import range_of, subtype_of
 
 EMPTY_FLAG, LOWER_INC, UPPER_INC, LOWER_INF, UPPER_INF = 1, 2, 4, 8, 16
 _LOWER, _UPPER = LOWER_INC | LOWER_INF, UPPER_INC | UPPER_INF

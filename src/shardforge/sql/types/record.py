@@ -13,6 +13,7 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile
@@ -23,7 +24,6 @@ from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeS
 from shardforge.sql.types.registry import apply_typmod, codec
 from shardforge.sql.types.tokens import behind_blanks
 from shardforge.sql.types.values import Array, Record
-from shardforge.storedtypes import RECORD_OIDS
 
 _QUOTED = re.compile(r'["\\(),\s]')
 _PLAIN = re.compile(r'[^"\\,)]{1,8192}')

@@ -15,8 +15,8 @@ from functools import cache, cached_property
 from itertools import pairwise, takewhile
 from typing import Final
 
-from shardforge import letters
-from shardforge.letters import CODE_MAX, Ranges
+from shardforge.encoding import letters
+from shardforge.encoding.letters import CODE_MAX, Ranges
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 

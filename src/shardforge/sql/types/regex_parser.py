@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
-from shardforge import letters
+from shardforge.encoding import letters
+from shardforge.encoding.letters import Ranges
 from shardforge.errors import QueryError, unsupported
-from shardforge.letters import Ranges
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.yielding import ROWS, each, yield_point

@@ -20,11 +20,7 @@ from functools import cache, lru_cache
 from importlib import import_module
 from typing import Any
 
-from shardforge.errors import QueryError, unsupported
-from shardforge.sql import pgdata
-from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, Coercion, Input, Output, SqlType, TypeSettings
-from shardforge.storedtypes import (
+from shardforge.encoding.storedtypes import (
     ENUM_OIDS,
     RECORD_OIDS,
     ROW_OIDS,
@@ -33,6 +29,10 @@ from shardforge.storedtypes import (
     range_of,
     subtype_of,
 )
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
+from shardforge.sql.types import oids
+from shardforge.sql.types.base import Codec, Coercion, Input, Output, SqlType, TypeSettings
 
 _MODULES: dict[str, tuple[int, ...]] = {
     "boolean": (oids.BOOL,),

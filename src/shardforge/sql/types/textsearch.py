@@ -15,8 +15,8 @@ from itertools import chain, starmap
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
+from shardforge.encoding.json_texts import lexemes_text
 from shardforge.errors import QueryError, abridged
-from shardforge.json_texts import lexemes_text
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen, in_order
 from shardforge.scheduler.hashtables import roomy

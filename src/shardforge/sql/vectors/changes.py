@@ -16,7 +16,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.coordinator import Coordinator, Transaction
-from shardforge.txn.subscription import Subscription
+from shardforge.txn.feeds.change_watcher import Subscription
 
 UNREAD_MAX: Final = 40_000
 """Of more changed keys none is kept, and the table is scanned."""

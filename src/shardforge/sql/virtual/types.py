@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Final
 
+from shardforge.encoding.storedtypes import is_composite, multirange_of
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import NEWER, collatable, collation_oid
 from shardforge.sql.catalog.descriptors import CompositeType, Domain, Enum, RangeType, Table, UserType, View
@@ -22,7 +23,6 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
 from shardforge.sql.virtual.kept_rows import Printed
-from shardforge.storedtypes import is_composite, multirange_of
 
 _RANGES: Final = (
     # range, subtype, multirange, collation, operator class

@@ -16,10 +16,10 @@ from typing import Any, Final, final
 from librt.strings import read_f64_le, read_i16_le, read_i32_le, read_i64_le
 from mypy_extensions import i64
 
+from shardforge.encoding.storedtypes import kind_of
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
 from shardforge.storage.rows.valuecodec import LARGE_JSON, alone, fixed, jsonb_class
-from shardforge.storedtypes import kind_of
 
 Columns = Sequence[tuple[int, int]]
 """(column id, type oid) in attribute order."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from shardforge.keys import KeyColumn
+from shardforge.encoding.keys import KeyColumn
 
 _WORD: Final = 0
 _WORD_DESCENDING: Final = 1

@@ -25,7 +25,7 @@ from shardforge.scheduler import sliced
 from shardforge.storage.rows.fields import Columns as Columns
 from shardforge.storage.rows.fields import FieldReader, unknown_layout, unreadable
 from shardforge.storage.rows.valuecodec import Convert, Fixed, Variable, filler, fixed, null_bitmap, variable
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 
 Row = tuple[Any, ...]
 Encoder = Callable[[Sequence[Any]], bytes]

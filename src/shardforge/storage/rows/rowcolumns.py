@@ -8,9 +8,9 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from shardforge.encoding.storedtypes import kind_of
 from shardforge.storage.rows.rowblocks import BlockReader, Column, Rows
 from shardforge.storage.rows.rowcodec import Columns
-from shardforge.storedtypes import kind_of
 
 DAYS_TO_2000: Final = 10_957
 MICROS_TO_2000: Final = 946_684_800_000_000

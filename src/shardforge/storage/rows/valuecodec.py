@@ -21,14 +21,14 @@ from json.encoder import encode_basestring
 from math import prod
 from typing import Any, Final, NamedTuple
 
+from shardforge.encoding.json_texts import json_string, lexemes_text, pairs_text
+from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.errors import unsupported
-from shardforge.json_texts import json_string, lexemes_text, pairs_text
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen
 from shardforge.scheduler.sliced import STRETCH
 from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.storage.rows.lexemes import LAZY_BYTES_MAX, StoredVector, parse_entries
-from shardforge.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 
 Convert = Callable[[Any], Any]
 

@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.ports import Blocking
-from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import Commit, Ingest, KeyValue
 from shardforge.shard.leader.messages import Mark
 from shardforge.shard.weights import chunks

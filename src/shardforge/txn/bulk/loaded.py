@@ -23,7 +23,7 @@ from shardforge.errors import serialization_failure
 from shardforge.ids import Timestamp
 from shardforge.ports import Blocking
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import PrepareFile, file_name
 from shardforge.shard.leader.messages import Unmark
 from shardforge.shard.oracle.timestamps import WINDOW_US

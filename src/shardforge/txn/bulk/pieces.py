@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from shardforge.errors import TransactionError
 from shardforge.ids import TxnId
 from shardforge.ports import Blocking
-from shardforge.shard.access import Shard, ask_all
+from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import Command, Piece
 from shardforge.shard.leader.messages import Order
 from shardforge.storage.files import off_loop

@@ -19,7 +19,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, parts
-from shardforge.shard.access import Access, Shard, ask_all
+from shardforge.shard.client import Access, Shard, ask_all
 from shardforge.shard.command import KeyValue
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.messages import Intents, IntentsIn, IntentsOn, MovedError, Stream

@@ -14,7 +14,8 @@ from typing import Any, Final, TypeVar
 from shardforge.errors import ConsensusError
 from shardforge.ids import ShardId, Timestamp
 from shardforge.ports import Clock
-from shardforge.shard.access import Access, Shard
+from shardforge.scheduler.waiting import Tasks
+from shardforge.shard.client import Access, Shard
 from shardforge.shard.host import Host
 from shardforge.shard.leader.messages import Call, Describe, Description, Found, ReadKeys
 from shardforge.shard.leader.waits import LockWaits
@@ -23,7 +24,6 @@ from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.peers import NoPeers
 from shardforge.shard.reader import ShardReader, too_old
 from shardforge.shard.replica import Replica
-from shardforge.shard.waiting import Tasks
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.newest_cache import Entry

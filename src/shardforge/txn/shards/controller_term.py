@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import ConsensusError
-from shardforge.keys import meta_key, prefix_end
 from shardforge.ports import Clock
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact

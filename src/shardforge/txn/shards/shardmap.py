@@ -16,8 +16,8 @@ from typing import Final
 
 import msgspec
 
+from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.ids import INFINITY, ShardId
-from shardforge.keys import meta_key, prefix_end
 from shardforge.shard.descriptor import ShardDescriptor, Span
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader

@@ -12,7 +12,7 @@ from shardforge.sql.bulk.columns import fingerprints
 from shardforge.sql.bulk.workers import InPlace, Workers
 from shardforge.sql.columnar import filling, keeper
 from shardforge.sql.columnar.table_copy import TableCopy
-from shardforge.txn import subscription
+from shardforge.txn.feeds import change_watcher
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import run as run_on
 from tests.peers import until
@@ -154,7 +154,7 @@ def test_a_snapshot_reads_a_copy_that_is_younger_unless_rows_have_changed():
 
 
 def test_more_changes_than_the_feed_keeps_are_found_by_a_worker(monkeypatch, inserted):
-    monkeypatch.setattr(subscription, "HINTS_MAX", 50)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", 50)
     changes = ("UPDATE sale SET amount = 1 WHERE id <= 200", "DELETE FROM sale WHERE id % 10 = 0")
 
     async def test(node, session):

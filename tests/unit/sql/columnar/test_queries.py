@@ -13,7 +13,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.sql.columnar import copy as copies
 from shardforge.sql.columnar import database, keeper
 from shardforge.sql.columnar.overlays import NotCopiedError
-from shardforge.txn import feed
+from shardforge.txn.feeds import feed
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, open_feeds, run, run_text, running_node, session_of
 from tests.peers import run as run_on

@@ -11,7 +11,7 @@ import pytest
 from shardforge.node import Node
 from shardforge.sql.ddl.backfill import catchup
 from shardforge.sql.session.session import Session
-from shardforge.txn import subscription
+from shardforge.txn.feeds import change_watcher
 from tests.asynchronous import given_by
 from tests.beside_writers import (
     BARE,
@@ -123,7 +123,7 @@ def test_writers_go_on_and_nothing_is_lost(table: tuple[str, ...], sql: str, see
 async def test_so_many_changes_that_the_feed_looks_for_them(
     node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subscription, "HINTS_MAX", 100)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", 100)
     monkeypatch.setattr(catchup, "CHANGES_A_COMMIT", 50)
     other = session_of(node)
     async with after_the_copy(monkeypatch).beside(session, WIDEN) as altering:

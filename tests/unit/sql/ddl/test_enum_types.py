@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from shardforge.storedtypes import ENUM_OIDS
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, run_text, running_node, session_of
 from tests.locks import until_blocked

@@ -12,7 +12,7 @@ import pytest
 
 from shardforge.config import Config
 from shardforge.ids import ShardId
-from shardforge.shard.access import Shard
+from shardforge.shard.client import Shard
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.leader.messages import Answer, Call, Scanned
 from shardforge.shard.leader.orphans import marked_in

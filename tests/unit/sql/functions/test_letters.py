@@ -8,7 +8,7 @@ import unicodedata
 
 import pytest
 
-from shardforge import letters
+from shardforge.encoding import letters
 from shardforge.sql.catalog.descriptors import Database
 from shardforge.sql.functions.contrib import pg_trgm
 from shardforge.sql.functions.strings import normalization

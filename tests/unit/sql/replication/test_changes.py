@@ -9,7 +9,7 @@ import pytest
 from shardforge.sql.execute.dml.journal import Journal
 from shardforge.sql.session.replication import order
 from shardforge.sql.session.subscriptions import applier
-from shardforge.txn import subscription
+from shardforge.txn.feeds import change_watcher
 from tests.unit.sql.replication.mirrors import mirror, rows
 
 
@@ -141,7 +141,7 @@ async def test_old_changes_are_read_by_the_definitions_of_their_time():
 
 
 async def test_transactions_beyond_every_buffer_arrive_whole(monkeypatch):
-    monkeypatch.setattr(subscription, "HINTS_MAX", 200)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", 200)
     monkeypatch.setattr(applier, "GATHERED_CHANGES", 300)
     async with mirror() as both:
         await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b int UNIQUE); CREATE TABLE loaded (a int, b text)")
@@ -156,7 +156,7 @@ async def test_transactions_beyond_every_buffer_arrive_whole(monkeypatch):
 
 
 async def test_a_backlog_on_disk_goes_on_across_new_storages(monkeypatch):
-    monkeypatch.setattr(subscription, "HINTS_MAX", 50)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", 50)
     async with mirror() as both:
         await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b int); CREATE TABLE emptied (a int PRIMARY KEY)")
         await both.subscribe()

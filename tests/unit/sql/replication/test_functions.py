@@ -11,7 +11,7 @@ import asyncpg
 import pytest
 
 from shardforge.sql.session.replication import decoder, functions, pgoutput
-from shardforge.txn import feed
+from shardforge.txn.feeds import feed
 from shardforge.versions import ClusterVersion
 from tests.pairs import pair
 from tests.unit.sql.replication.mirrors import eventually

@@ -12,7 +12,7 @@ from shardforge.sql.catalog.replication import row_positions
 from shardforge.sql.catalog.replication.row_positions import ROOM, SPARE, Positions, restart_position
 from shardforge.sql.catalog.replication.slots import Slot, decode_slot
 from shardforge.sql.session.replication import decoder, pgoutput
-from shardforge.txn import feed
+from shardforge.txn.feeds import feed
 from shardforge.versions import ClusterVersion
 from tests.pairs import pair
 from tests.unit.sql.replication.streams import CREATE, replicating, sent, start

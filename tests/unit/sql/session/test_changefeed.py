@@ -18,7 +18,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.sql.session.session import Session
 from shardforge.storage.damage import DamageError
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn import subscription
+from shardforge.txn.feeds import change_watcher
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, open_feeds, run, running_node, session_of
 
@@ -116,7 +116,7 @@ def test_totals_rebuilt_from_a_feed_are_the_tables(
     hints_max: int, layout: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Transfers by several writers; the feed begins with them, and at times does not read for a while."""
-    monkeypatch.setattr(subscription, "HINTS_MAX", hints_max)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", hints_max)
 
     async def scenario(node: Node, session: Session) -> None:
         chance = random.Random(4)
@@ -161,7 +161,7 @@ def test_totals_rebuilt_from_a_feed_are_the_tables(
 async def test_many_more_changes_than_it_remembers(
     node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subscription, "HINTS_MAX", 20)
+    monkeypatch.setattr(change_watcher, "HINTS_MAX", 20)
 
     since = await now(node)
     for first in range(0, 300, 30):

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS, range_type_oid
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids, registry
 from shardforge.sql.types.values import Record
 from shardforge.storage.rows import valuecodec
-from shardforge.storedtypes import COMPOSITE_OIDS, range_type_oid
 from tests.unit.sql.functions.test_golden import Settings
 
 PLACE = COMPOSITE_OIDS.start + 2

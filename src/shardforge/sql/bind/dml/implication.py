@@ -10,12 +10,12 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, Final, NamedTuple
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.sql import pgdata
 from shardforge.sql.bind.tree import ArrayExpr, BoolOp, Call, Const, Expression, NullTest, Relabel, ScalarArrayOp
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.values import Array
-from shardforge.storedtypes import element_of
 
 _TESTS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "<": operator.lt,

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from shardforge.encoding.storedtypes import RANGE_OIDS, ROW_OIDS, element_of, range_of, subtype_of
 from shardforge.errors import DatabaseError
 from shardforge.sql import pgdata
 from shardforge.sql.bind.environment import NameUses
@@ -50,7 +51,6 @@ from shardforge.sql.types.registry import (
     output_function,
     type_by_oid,
 )
-from shardforge.storedtypes import RANGE_OIDS, ROW_OIDS, element_of, range_of, subtype_of
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 

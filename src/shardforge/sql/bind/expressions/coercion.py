@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
+from shardforge.encoding.storedtypes import RANGE_OIDS, range_of
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import find_type, is_row_type
-from shardforge.storedtypes import RANGE_OIDS, range_of
 
 
 class Coercion(enum.IntEnum):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tables import bind_stored_condition
@@ -26,7 +27,6 @@ from shardforge.sql.catalog.descriptors import Column, Sharding, Table, fields_o
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import chain_of, user_type_name
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.storedtypes import RECORD_OIDS
 
 VALUE: Final = 1
 """The column that stands for VALUE while a rule is bound."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql.bind.dispatch import bind, binds
 from shardforge.sql.bind.expressions.arrays import bind_array
@@ -26,7 +27,6 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 from shardforge.sql.types.bits import parse_bits
 from shardforge.sql.types.registry import input_function, stored_type
-from shardforge.storedtypes import ENUM_OIDS
 
 _INT8_MAX = 2**63 - 1
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from shardforge.encoding.storedtypes import multirange_of, range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import find_type, format_type
-from shardforge.storedtypes import multirange_of, range_of, subtype_of
 
 _ELEMENTS = frozenset({oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYENUM})
 _COMPATIBLES = frozenset({oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY})

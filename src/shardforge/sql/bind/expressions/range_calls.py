@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any
 
+from shardforge.encoding.storedtypes import RANGE_OIDS, multirange_of, range_of, subtype_of
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate, candidate, choose
 from shardforge.sql.bind.extensions import stored_type_name
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.storedtypes import RANGE_OIDS, multirange_of, range_of, subtype_of
 
 
 @cache

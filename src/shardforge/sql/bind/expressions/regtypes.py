@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
@@ -23,7 +24,6 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.integers import written_oid
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named
 from shardforge.sql.types.tokens import behind_blanks, quoted_name
-from shardforge.storedtypes import is_composite
 
 _BARE: Final = re.compile(r'[^."\s]*+')
 

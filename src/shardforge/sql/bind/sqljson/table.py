@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import count
 
-from shardforge.json_texts import json_string
+from shardforge.encoding.json_texts import json_string
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import walk
 from shardforge.sql.bind.expressions.coercion import element_of

@@ -19,8 +19,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from shardforge.encoding.keys import BUCKETS, journal_prefix, prefix_end
 from shardforge.ids import TxnId
-from shardforge.keys import BUCKETS, journal_prefix, prefix_end
 from shardforge.scheduler import sliced
 
 PIECE_BYTES: Final = 1000

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from shardforge.keys import meta_key
+from shardforge.encoding.keys import meta_key
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.txn.coordinator import Coordinator
 

@@ -11,13 +11,13 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from shardforge.encoding.keys import meta_key
 from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.keys import meta_key
 from shardforge.shard.oracle.horizon import Hold
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.txn.coordinator import Coordinator, Transaction
-from shardforge.txn.holds import OF_SLOT, lock_holds, write_hold
+from shardforge.txn.feeds.protected_timestamps import OF_SLOT, lock_holds, write_hold
 from shardforge.txn.internal import transact
 
 PREFIX: Final = meta_key("slot")

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from shardforge.encoding.keys import meta_key
 from shardforge.ids import Timestamp
-from shardforge.keys import meta_key
 from shardforge.scheduler.yielding import run_preemptible, yield_point
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.snapshot import Change

@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from typing import Final
 
-from shardforge.keys import BUCKETS, bucket_boundary, hasher
+from shardforge.encoding.keys import BUCKETS, bucket_boundary, hasher
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.sharing.reserves import update_position
 from shardforge.sql.types.oids import INT8

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from shardforge.encoding.keys import KeyColumn, key_encoder
 from shardforge.errors import ConsensusError, DatabaseError
-from shardforge.keys import KeyColumn, key_encoder
-from shardforge.shard.access import Shard
 from shardforge.shard.calls import Method, pack, unpack
+from shardforge.shard.client import Shard
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers

@@ -18,7 +18,7 @@ from shardforge.sql.ddl.backfill.conversion import Conversion, Pair
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.coordinator import Isolation, Transaction
-from shardforge.txn.feed import Change, Feed, changes
+from shardforge.txn.feeds.feed import Change, Feed, changes
 
 CHANGES_A_COMMIT: Final = 1000
 """A transaction that made more is applied in several commits, and held in memory till then."""

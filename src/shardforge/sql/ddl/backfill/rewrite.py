@@ -21,7 +21,7 @@ from shardforge.sql.ddl.backfill.catchup import catch_up
 from shardforge.sql.ddl.backfill.conversion import Conversion, copied_columns, copy
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
-from shardforge.txn.feed import Feed
+from shardforge.txn.feeds.feed import Feed
 
 ROWS_UNDER_THE_LOCK: Final = 1000
 """A table of no more rows is rewritten under the lock: it takes less than a round beside writers."""

@@ -12,6 +12,7 @@ from functools import cached_property
 from operator import attrgetter
 from typing import TypeVar
 
+from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import (
     Column,
@@ -37,7 +38,6 @@ from shardforge.sql.catalog.typenames import (
 )
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.stored.rules import ruled
-from shardforge.storedtypes import ROW_OIDS
 
 T = TypeVar("T")
 _ID = attrgetter("id")

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ForeignKey, Sequence, Table, View
@@ -54,7 +55,6 @@ from shardforge.sql.ddl.tables.inheritance import with_place
 from shardforge.sql.ddl.usertypes.casts import drop_cast, drop_casts_of
 from shardforge.sql.ddl.usertypes.common import dropped_type
 from shardforge.sql.ddl.views.rules import drop_rule
-from shardforge.storedtypes import ROW_OIDS
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 Drop: TypeAlias = Callable[[Ddl, Node], Awaitable[str]]

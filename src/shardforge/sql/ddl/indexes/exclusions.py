@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import MutableMapping, Sequence
 from typing import Any, Final
 
+from shardforge.encoding.keys import is_shape
+from shardforge.encoding.storedtypes import range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
-from shardforge.keys import is_shape
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.expressions.resolution import resolve_operator
@@ -31,7 +32,6 @@ from shardforge.sql.pgdata import OperatorRow
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import families
-from shardforge.storedtypes import range_of, subtype_of
 
 _OF_RANGES: Final = ("=", "&&", "-|-")
 _OF_SHAPES: Final = ("~=", "&&")

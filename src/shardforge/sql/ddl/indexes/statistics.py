@@ -11,8 +11,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.encoding.keys import can_be_key
 from shardforge.errors import QueryError, unsupported
-from shardforge.keys import can_be_key
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.named_objects import ExtendedStatistics

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.errors import QueryError
 from shardforge.sql.bind import bind_default
 from shardforge.sql.bind.tables import column_default, identity_of
@@ -45,7 +46,6 @@ from shardforge.sql.stored.expressions import is_volatile
 from shardforge.sql.stored.not_nulls import parents_of
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import is_row_type, output_function
-from shardforge.storedtypes import element_of
 
 
 async def _put(ddl: Ddl, table: Table) -> Table:

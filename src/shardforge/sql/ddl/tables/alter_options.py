@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import element_of, is_composite, range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Index, Sequence, Sharding, Table
 from shardforge.sql.ddl.backfill.conversion import copied_columns
@@ -22,7 +23,6 @@ from shardforge.sql.ddl.tables.alter_constraints import check_shard_key
 from shardforge.sql.ddl.tables.storage_options import changed_options, kept, named_options, sharding_of
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import is_valid
-from shardforge.storedtypes import element_of, is_composite, range_of, subtype_of
 
 _PLACING: Final = frozenset({"shard_key", "sharding"})
 _NUMERIC: Final = 1700

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from shardforge.encoding.keys import can_be_key
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
-from shardforge.keys import can_be_key
 from shardforge.sql.bind import bind_default
 from shardforge.sql.bind.partitions import attnums_in, partitions_of
 from shardforge.sql.bind.tree import ColumnId

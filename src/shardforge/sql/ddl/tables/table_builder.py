@@ -12,9 +12,10 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from shardforge.encoding.keys import can_be_key, is_shape
+from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
-from shardforge.keys import can_be_key, is_shape
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import (
@@ -47,7 +48,6 @@ from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.indexes import is_valid
-from shardforge.storedtypes import RECORD_OIDS
 
 INT8 = 20
 

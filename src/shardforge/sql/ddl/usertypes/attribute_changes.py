@@ -14,6 +14,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, RowType, Table, View, fields_of
@@ -33,7 +34,6 @@ from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
-from shardforge.storedtypes import RECORD_OIDS
 
 
 class _Attributes:

@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import kind_of
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind.typenames import type_below_domain
@@ -22,7 +23,6 @@ from shardforge.sql.ddl.routines.functions import candidates, find_routine
 from shardforge.sql.ddl.routines.operators import carrier
 from shardforge.sql.ddl.types import require_usage, type_name
 from shardforge.sql.ddl.usertypes.common import shown_type
-from shardforge.storedtypes import kind_of
 
 _CONTEXTS: Final = {"COERCION_IMPLICIT": "i", "COERCION_ASSIGNMENT": "a", "COERCION_EXPLICIT": "e"}
 _TEXTIN: Final = 46

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Table
 from shardforge.sql.ddl.context import Ddl, Node
@@ -20,7 +21,6 @@ from shardforge.sql.ddl.types import type_name
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
 from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, type_oid
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.storedtypes import COMPOSITE_OIDS
 
 
 def _names(place: Node) -> list[str]:

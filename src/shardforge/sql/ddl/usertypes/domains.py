@@ -13,6 +13,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.domains import VALUE, over_value, value_table
@@ -29,7 +30,6 @@ from shardforge.sql.ddl.usertypes.common import altered_type, composites_over, c
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.stored.ruleutils import expression_text
 from shardforge.sql.types.registry import supported, type_by_oid
-from shardforge.storedtypes import is_composite
 
 _IMPOSSIBLE = {
     "CONSTR_UNIQUE": "unique constraints not possible for domains",

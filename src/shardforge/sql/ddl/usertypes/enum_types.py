@@ -13,6 +13,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Enum, EnumLabel
@@ -20,7 +21,6 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, strings
 from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, refuse_viewed, shown_type, type_oid
 from shardforge.sql.types.registry import find_type
-from shardforge.storedtypes import ENUM_OIDS
 
 LABEL_BYTES_MAX = 63
 

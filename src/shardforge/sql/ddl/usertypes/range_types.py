@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from shardforge.encoding.storedtypes import range_type_oid
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import column_order
@@ -20,7 +21,6 @@ from shardforge.sql.ddl.usertypes.common import creation_place
 from shardforge.sql.stored.chosen_names import NAME_MAX
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
-from shardforge.storedtypes import range_type_oid
 
 _ATTRIBUTES: Final = frozenset(
     ("subtype", "subtype_opclass", "collation", "canonical", "subtype_diff", "multirange_type_name")

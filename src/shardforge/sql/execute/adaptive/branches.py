@@ -8,7 +8,7 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.operators.basic import Operator
 
 
 class Prelude(Operator):

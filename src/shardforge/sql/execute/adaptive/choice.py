@@ -7,8 +7,8 @@ from typing import Final
 
 from shardforge.sql.execute.context import Account, OverBudgetError, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Staged, chunks
-from shardforge.sql.execute.operators import Operator
-from shardforge.sql.execute.sorting import Top, first_rows
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.sorting import Top, first_rows
 
 GROWTH: Final = 4
 REMEMBERED_MAX: Final = 256

@@ -7,9 +7,9 @@ from typing import Final
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Listed
-from shardforge.sql.execute.index_join import IndexJoin
-from shardforge.sql.execute.joins import HashJoin
-from shardforge.sql.execute.operators import Expectant, Operator
+from shardforge.sql.execute.operators.basic import Expectant, Operator
+from shardforge.sql.execute.operators.index_join import IndexJoin
+from shardforge.sql.execute.operators.joins import HashJoin
 from shardforge.sql.execute.pairs import entries_up_to
 from shardforge.sql.plan.nodes import Hashed
 

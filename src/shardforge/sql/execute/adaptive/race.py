@@ -9,9 +9,9 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor
-from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.pairs import entries_up_to
-from shardforge.sql.execute.scans import TableScanOperator
 
 FIRST_ROWS: Final = 32
 """The scan reads at least so many rows, and as many as are wanted, before the first count."""

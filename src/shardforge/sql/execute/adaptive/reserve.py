@@ -7,7 +7,7 @@ from typing import Final
 
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.cursors import Cursor
-from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.plan import nodes
 
 _SELF_CONTAINED: Final = (

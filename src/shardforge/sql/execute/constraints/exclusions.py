@@ -17,8 +17,9 @@ from contextlib import aclosing
 from itertools import combinations, pairwise
 from typing import TYPE_CHECKING, Any, Final
 
+from shardforge.encoding.keys import is_shape
+from shardforge.encoding.storedtypes import subtype_of
 from shardforge.errors import QueryError
-from shardforge.keys import is_shape
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.hashtables import key_set, table_for
 from shardforge.scheduler.yielding import each, yield_point
@@ -33,7 +34,6 @@ from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
 from shardforge.sql.types.registry import output_function, sort_key
 from shardforge.sql.types.values import Range
-from shardforge.storedtypes import subtype_of
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from shardforge.encoding.storedtypes import element_of, is_composite, range_of, subtype_of
 from shardforge.scheduler.chunks import Chunks
 from shardforge.scheduler.yielding import each
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.interval import too_early_for_infinity
 from shardforge.sql.types.values import Array, Interval
-from shardforge.storedtypes import element_of, is_composite, range_of, subtype_of
 
 
 def may_hold_intervals(oid: int) -> bool:

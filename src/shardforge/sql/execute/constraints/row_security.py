@@ -14,7 +14,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import picker
-from shardforge.sql.execute.operators import GivenRows, Operator
+from shardforge.sql.execute.operators.basic import GivenRows, Operator
 from shardforge.sql.execute.rows import row_function
 from shardforge.sql.plan import nodes
 

@@ -24,7 +24,7 @@ from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
-from shardforge.sql.execute.operators import ValuesScan
+from shardforge.sql.execute.operators.basic import ValuesScan
 from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.plan import nodes

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 
-from shardforge.keys import range_prefix
+from shardforge.encoding.keys import range_prefix
 from shardforge.scheduler.yielding import each, takes_long
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.keyspace import storage_number

@@ -18,7 +18,7 @@ from shardforge.sql.execute.dml.returning import Returning, result_layout
 from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE, Triggers, triggers_of
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.operators import Change
+from shardforge.sql.execute.operators.basic import Change
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:

@@ -19,14 +19,14 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.ctes import CteOperator, CteRows, rows_of
 from shardforge.sql.execute.dml.instead import ThroughTriggers
 from shardforge.sql.execute.dml.modifiers import Modifier
 from shardforge.sql.execute.dml.table_change import TableOperator
 from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE
 from shardforge.sql.execute.dml.update import Update
-from shardforge.sql.execute.locking import Restart
-from shardforge.sql.execute.operators import Change
+from shardforge.sql.execute.operators.basic import Change
+from shardforge.sql.execute.operators.ctes import CteOperator, CteRows, rows_of
+from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 

@@ -17,7 +17,7 @@ from shardforge.sql.execute.dml.partitions import PartitionedTarget
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.expressions import Function
-from shardforge.sql.execute.operators import GivenRows, Operator
+from shardforge.sql.execute.operators.basic import GivenRows, Operator
 from shardforge.sql.execute.rows import may_wait, project_function, row_function
 from shardforge.sql.plan import nodes
 

@@ -11,7 +11,7 @@ from shardforge.sql.execute.constraints.row_security import tests_of
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.modifiers import Modifier, Tests
 from shardforge.sql.execute.dml.target import Target
-from shardforge.sql.execute.operators import Change
+from shardforge.sql.execute.operators.basic import Change
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:

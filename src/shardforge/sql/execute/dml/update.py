@@ -25,9 +25,9 @@ from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.fastpath.onerow import DeleteByKey, OneRow, UpdateByKey, has_plain_entries
-from shardforge.sql.execute.locking import Restart
+from shardforge.sql.execute.operators.locking import Restart
+from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.rows import acts, may_wait
-from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from shardforge.encoding.storedtypes import kind_of
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
-from shardforge.storedtypes import kind_of
 
 
 @compiles(tree.DomainCast)

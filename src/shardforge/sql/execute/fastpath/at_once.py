@@ -12,9 +12,9 @@ from typing import Any, Final
 from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.execute.context import ExecContext, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
-from shardforge.sql.execute.operators import Operator
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.rows import may_wait
-from shardforge.sql.execute.scans import TableScanOperator
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.newest import Latest, Newest

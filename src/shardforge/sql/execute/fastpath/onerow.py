@@ -29,7 +29,7 @@ from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, Wai
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Target
-    from shardforge.sql.execute.scans import TableScanOperator
+    from shardforge.sql.execute.operators.scans import TableScanOperator
 
 INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from itertools import chain, islice
 from typing import Any
 
-from shardforge.letters import folded, lower, upper
+from shardforge.encoding.letters import folded, lower, upper
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.regex import functions as regexp

@@ -14,7 +14,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each, wait_here
 from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US, EvalContext
 from shardforge.sql.functions.registry import implements
-from shardforge.statement_figures import Identity
+from shardforge.telemetry.statement_metrics import Identity
 
 _PLANNING: Final = (0, *[0.0] * 5)
 _BLOCKS_WAL_AND_JIT: Final = (*[0] * 10, *[0.0] * 4, 0, 0, Decimal(0), *[0, 0.0] * 4)

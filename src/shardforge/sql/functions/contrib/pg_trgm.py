@@ -11,8 +11,8 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any, Final
 
+from shardforge.encoding.letters import folded, without_newer
 from shardforge.errors import QueryError
-from shardforge.letters import folded, without_newer
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import ROWS, each, yield_point

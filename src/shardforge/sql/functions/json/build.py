@@ -29,7 +29,7 @@ from shardforge.sql.types.datetime.timezone import session_zone
 from shardforge.sql.types.json.codecs import json_number, ordered_object, parse_tree, quote
 from shardforge.sql.types.json.long_trees import json_key_order, list_of
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 
 Builder = Callable[[TypeSettings, Any], JsonTree]
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, final
 
-from shardforge.json_texts import json_string
+from shardforge.encoding.json_texts import json_string
 from shardforge.scheduler import sliced
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.cells import json_timestamp, offsets_of
 from shardforge.sql.types.json.jsonb import Jsonb
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 
 Writer = Callable[[TypeSettings, Any], str]
 

@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Iterator
 from functools import cached_property, lru_cache, partial
 
-from shardforge import letters
+from shardforge.encoding import letters
 from shardforge.errors import unsupported
 from shardforge.sql.functions.regex.engines import Found, Linear, Match, Span, Subject, compiled, linear, matcher
 from shardforge.sql.functions.regex.submatches import MIXED, Dissection, tree_of

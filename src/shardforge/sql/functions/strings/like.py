@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import lru_cache, partial
 from itertools import groupby, islice
 
+from shardforge.encoding.letters import lower
 from shardforge.errors import QueryError
-from shardforge.letters import lower
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
 from shardforge.scheduler.hashtables import key_set

@@ -12,7 +12,7 @@ from io import StringIO
 from itertools import chain, groupby
 from typing import Any, Final
 
-from shardforge import letters
+from shardforge.encoding import letters
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each, yield_point

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any, AnyStr
 
-from shardforge import letters
+from shardforge.encoding import letters
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import PIECE, SMALL, STRETCH

@@ -11,8 +11,8 @@ from functools import cache, lru_cache
 from operator import length_hint
 from typing import Any
 
+from shardforge.encoding.letters import folded
 from shardforge.errors import QueryError, abridged
-from shardforge.letters import folded
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import STRETCH
 from shardforge.scheduler.yielding import each, yield_point

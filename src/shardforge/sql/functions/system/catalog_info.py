@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
@@ -22,7 +23,6 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.registry import UNNAMED, find_type
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.types.values import Array
-from shardforge.storedtypes import ENUM_OIDS
 
 # ---------------------------------------------------------------- names to oids
 

@@ -14,8 +14,8 @@ from functools import cache, lru_cache
 from importlib import import_module
 from typing import Final, NamedTuple, TypeAlias
 
+from shardforge.encoding.letters import folded
 from shardforge.errors import QueryError, unsupported
-from shardforge.letters import folded
 from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.functions.contrib.fuzzystrmatch import unaccent
 from shardforge.sql.pgdata import stop_words

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 import regex
 
-from shardforge import letters
+from shardforge.encoding import letters
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.types.textsearch_names import TOKENS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from shardforge.keys import can_be_key
+from shardforge.encoding.keys import can_be_key
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.plan.comparisons import EQUAL

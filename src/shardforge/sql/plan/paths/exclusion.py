@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
 
-from shardforge.keys import can_be_key
+from shardforge.encoding.keys import can_be_key
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Check, Column, Table

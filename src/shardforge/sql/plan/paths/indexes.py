@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from shardforge.keys import BUCKETS, is_shape, width_classes
+from shardforge.encoding.keys import BUCKETS, is_shape, width_classes
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from shardforge.keys import is_shape
+from shardforge.encoding.keys import is_shape
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import IndexColumn
 from shardforge.sql.plan.accesses import Access

@@ -12,7 +12,7 @@ from functools import cache
 from itertools import chain
 from typing import Final, NamedTuple
 
-from shardforge.keys import is_shape
+from shardforge.encoding.keys import is_shape
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression

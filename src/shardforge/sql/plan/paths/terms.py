@@ -18,7 +18,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple, cast
 
-from shardforge.keys import is_shape
+from shardforge.encoding.keys import is_shape
+from shardforge.encoding.storedtypes import element_of, kind_of
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
@@ -49,7 +50,6 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import NONDETERMINISTIC, recorded
 from shardforge.sql.types.collation.weights import WEIGHTS
 from shardforge.sql.types.registry import is_array, type_by_oid
-from shardforge.storedtypes import element_of, kind_of
 
 _ROW_STRATEGIES: Final = {"<": LESS_EQUAL, "<=": LESS_EQUAL, ">": GREATER_EQUAL, ">=": GREATER_EQUAL}
 

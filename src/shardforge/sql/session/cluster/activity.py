@@ -13,7 +13,7 @@ from shardforge.sql.functions.system.system_columns import transaction_number
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
-from shardforge.telemetry import Sample
+from shardforge.telemetry.counters import Sample
 
 QUERY_CHARACTERS_MAX: Final = 64 * 1024
 """Other processes see so much of a statement's text."""

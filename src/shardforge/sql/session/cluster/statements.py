@@ -10,7 +10,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.shard.calls import NOTHING
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
-from shardforge.statement_figures import Figures, Identity, summed
+from shardforge.telemetry.statement_metrics import Figures, Identity, summed
 from shardforge.versions import ClusterVersion
 
 

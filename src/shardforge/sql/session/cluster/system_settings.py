@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
+from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, StorageError
-from shardforge.keys import meta_key
 from shardforge.shard.calls import NOTHING, Method, pack, unpack
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance

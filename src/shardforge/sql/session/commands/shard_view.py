@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from shardforge.encoding.keys import prefix_end, without_values
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
-from shardforge.keys import prefix_end, without_values
-from shardforge.shard.access import Access
+from shardforge.shard.client import Access
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.messages import Describe, Description
 from shardforge.sql.bind.tree import ColumnId, OutputColumn

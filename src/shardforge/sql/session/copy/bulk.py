@@ -19,6 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import ENUM_OIDS, RECORD_OIDS, element_of
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import preemptible
@@ -40,7 +41,6 @@ from shardforge.sql.session.copy.from_stdin import PIECE_BYTES, CopyIn, Insertio
 from shardforge.sql.session.copy.lines import LineReader
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types.encodings import UTF8
-from shardforge.storedtypes import ENUM_OIDS, RECORD_OIDS, element_of
 from shardforge.txn.coordinator import Isolation
 
 HELD_BYTES: Final = 1 << 20

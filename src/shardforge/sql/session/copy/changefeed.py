@@ -33,7 +33,7 @@ from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types import oids
-from shardforge.txn.feed import COALESCE_SECONDS, Feed, changes, rows_at
+from shardforge.txn.feeds.feed import COALESCE_SECONDS, Feed, changes, rows_at
 
 Node = dict[str, Any]
 OPTION = "changefeed"

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
@@ -72,7 +73,6 @@ from shardforge.sql.types.registry import (
     type_named,
 )
 from shardforge.sql.virtual.relations import rewrite_oid
-from shardforge.storedtypes import is_composite
 
 
 class CatalogFunctions(SearchObjects, PublishedTables):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import QueryError
-from shardforge.keys import meta_key, prefix_end
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.bulk.amounts import amount_in
 from shardforge.sql.catalog.descriptors import Index, Table

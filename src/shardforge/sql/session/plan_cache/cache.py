@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from shardforge.shard.waiting import Signal
+from shardforge.scheduler.waiting import Signal
 
 if TYPE_CHECKING:
     from shardforge.sql.session.plan_cache.prepared import Prepared

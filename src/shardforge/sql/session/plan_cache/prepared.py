@@ -17,7 +17,7 @@ from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.types.values import Array
-from shardforge.statement_tallies import Tally
+from shardforge.telemetry.statement_tallies import Tally
 
 PLAN_WEIGHT: Final = 100
 """The end of a short statement's plan takes as long as that of so many rows."""

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Final, TypeVar
 
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
-from shardforge.shard.waiting import Signal
 from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot

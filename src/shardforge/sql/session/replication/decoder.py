@@ -18,8 +18,8 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from shardforge.encoding.keys import prefix_end
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.keys import prefix_end
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each, yield_now
 from shardforge.shard.leader.messages import Bounds
@@ -43,7 +43,7 @@ from shardforge.sql.session.replication.tables import Format, SentTable
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types.encodings import encode
-from shardforge.txn.feed import BATCH, Change, Feed, behind, read_changes, rows_at
+from shardforge.txn.feeds.feed import BATCH, Change, Feed, behind, read_changes, rows_at
 
 _CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
 _OF_TEXT: Final = ("client_encoding", "datestyle", "intervalstyle", "timezone", "extra_float_digits", "bytea_output")

@@ -14,8 +14,8 @@ from typing import Final
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import Timestamp
+from shardforge.scheduler.waiting import Signal, cancel_all
 from shardforge.scheduler.yielding import preemptible
-from shardforge.shard.waiting import Signal, cancel_all
 from shardforge.sql.catalog.replication.slots import Slot
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.replication import pgoutput

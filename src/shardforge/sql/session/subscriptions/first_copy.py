@@ -19,8 +19,8 @@ from typing import Final
 
 from shardforge.errors import DatabaseError, NetworkError, serialization_failure
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import preemptible
-from shardforge.shard.waiting import cancel_all
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.replication import positions

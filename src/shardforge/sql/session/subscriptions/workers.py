@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import DatabaseError, NetworkError, internal_error
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import preemptible
-from shardforge.shard.waiting import cancel_all
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.replication import positions
 from shardforge.sql.catalog.replication.descriptors import Subscription

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
+from shardforge.encoding.keys import commit_key_record
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
-from shardforge.keys import commit_key_record
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.state import SessionState

@@ -10,15 +10,15 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 
-from shardforge.keys import key_encoder
-from shardforge.letters import folded
+from shardforge.encoding.keys import key_encoder
+from shardforge.encoding.letters import folded
+from shardforge.encoding.storedtypes import element_of, is_composite
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import text_key
 from shardforge.sql.types.record import field_types
 from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.values import Array, Record
-from shardforge.storedtypes import element_of, is_composite
 
 Key: TypeAlias = Callable[[Any], Any]
 

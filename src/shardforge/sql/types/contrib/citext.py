@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardforge.letters import folded
+from shardforge.encoding.letters import folded
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender

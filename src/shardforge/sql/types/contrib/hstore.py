@@ -12,8 +12,8 @@ from itertools import chain
 from operator import itemgetter
 from typing import Final, TypeAlias
 
+from shardforge.encoding.json_texts import pairs_text
 from shardforge.errors import QueryError
-from shardforge.json_texts import pairs_text
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen
 from shardforge.scheduler.yielding import each, yield_point

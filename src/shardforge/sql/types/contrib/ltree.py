@@ -12,8 +12,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
+from shardforge.encoding.letters import without_newer
 from shardforge.errors import QueryError
-from shardforge.letters import without_newer
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types import oids

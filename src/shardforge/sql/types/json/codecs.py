@@ -17,8 +17,8 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any
 
+from shardforge.encoding.json_texts import json_string
 from shardforge.errors import QueryError
-from shardforge.json_texts import json_string
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import in_order
 from shardforge.sql.types import oids

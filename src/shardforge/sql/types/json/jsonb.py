@@ -16,7 +16,7 @@ from shardforge.sql.types.json.tree_text import format_tree
 from shardforge.sql.types.json.trees import JsonTree, order_key
 from shardforge.storage.rows.fields import unreadable
 from shardforge.storage.rows.valuecodec import json_tree
-from shardforge.telemetry import COMPILED
+from shardforge.telemetry.counters import COMPILED
 
 _UNPARSED: Final = object()
 _MISSING: Final = object()

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 
+from shardforge.encoding.json_texts import json_string as quote
 from shardforge.errors import QueryError, abridged
-from shardforge.json_texts import json_string as quote
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen, in_a_row
 from shardforge.scheduler.yielding import yield_point

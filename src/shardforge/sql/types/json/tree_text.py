@@ -12,7 +12,7 @@ from functools import partial
 from itertools import starmap
 from typing import Any
 
-from shardforge.json_texts import json_string
+from shardforge.encoding.json_texts import json_string
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import ROWS, each, yield_point

@@ -1,0 +1,599 @@
+"""The key space: how values become ordered bytes, and where each kind of key lives.
+
+    s...                                             system rows (meta shard)
+    g <hash:2> <shard key> <table:4> <index:4> ...   tables with an explicit shard key
+    h <bucket:2> <table:4> <index:4> ...             hash-sharded tables without one
+    r <table:4> <index:4> ...                        range-sharded tables
+    h <bucket:2> ffffffff 00000000 <digest:32>       records of commit keys, spread by their digest
+    h <bucket:2> ffffffff <database:4> ...           the journal of a database's published tables
+
+A column is a marker byte (null or not; markers alone place NULLs) and a payload whose byte order is
+PostgreSQL's value order; a descending payload is complemented. Rows hold all their columns, and an index
+entry's value is the row's key. Only index-only scans read values from keys (`storage.rows.key_columns`).
+
+Invariants, held by property tests: key order is value order for each type, ascending and descending;
+equal values have equal keys (numeric 1.0 = 1.00, char(n) without trailing blanks, -0.0 = 0.0); no
+column encoding is a proper prefix of another of its type, hence no full key is one of another's.
+The bucket hash is FROZEN: data on disk is placed by it. It is canonical across the integer types and
+numeric. Source: PostgreSQL 15 comparison functions (array_cmp, interval_cmp, timetz_cmp, ...).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import struct
+import zlib
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Sequence
+from decimal import Decimal
+from functools import lru_cache
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
+
+from shardforge.encoding.json_texts import lexemes_text, pairs_text
+from shardforge.encoding.letters import folded
+from shardforge.encoding.storedtypes import KIND_OF, element_of, is_composite, kind_of, range_of, subtype_of
+from shardforge.errors import unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.sliced import PIECE
+from shardforge.scheduler.yielding import ROWS, parts, yield_point
+
+Encode = Callable[[Any], bytes]
+KeyEncoder = Callable[[Sequence[Any]], bytes]
+KeyColumn = tuple[int, bool, bool]
+"""(type oid, descending, nulls first)."""
+
+BUCKETS: Final = 64
+_NO_TABLE: Final = 0xFFFF_FFFF
+"""No table has this id."""
+
+# Markers. The terminator of an array is below every marker, so a shorter array comes first.
+_END: Final = b"\x00"
+_NULL_FIRST: Final = b"\x01"
+_VALUE: Final = b"\x02"
+_NULL_LAST: Final = b"\x03"
+
+_COMPLEMENT: Final = bytes(255 - byte for byte in range(256))
+_BIAS: Final = 1 << 63
+_pack_tagged = struct.Struct(">BQ").pack
+_pack_u64 = struct.Struct(">Q").pack
+_pack_u32 = struct.Struct(">I").pack
+_pack_double = struct.Struct(">d").pack
+_unpack_u64 = struct.Struct(">Q").unpack
+_pack_place = struct.Struct(">II").pack
+
+
+# ---- payloads: one function per kind, ascending --------------------------------------------------
+
+
+def _bool(value: bool) -> bytes:
+    return b"\x01" if value else b"\x00"
+
+
+def _int(value: int) -> bytes:
+    return _pack_u64(value + _BIAS)
+
+
+def _unsigned(value: int) -> bytes:
+    """As `_int` while that has room; larger numbers follow behind its last key."""
+    return _int(value) if value < _BIAS - 1 else b"\xff" * 8 + _pack_u64(value)
+
+
+def _float(value: float) -> bytes:
+    if value != value:  # NaN, any sign or payload: above infinity
+        return b"\xff" * 8
+    bits: int = _unpack_u64(_pack_double(value + 0.0))[0]  # -0.0 + 0.0 is 0.0
+    return _pack_u64(bits ^ (_BIAS if bits < _BIAS else 0xFFFF_FFFF_FFFF_FFFF))
+
+
+_DIGIT_PLUS_ONE: Final = bytes(min(byte + 1, 255) for byte in range(256))
+_NUMERIC_ZERO: Final = b"\x03"
+
+
+def _numeric(value: Decimal) -> bytes:
+    """Class byte, exponent of the leading digit, digits as nibbles 1..10 ended by a zero byte."""
+    sign, digits, exponent = value.as_tuple()
+    if not isinstance(exponent, int):
+        return b"\x06" if exponent == "n" else b"\x01" if sign else b"\x05"
+    significant = bytes(digits).rstrip(b"\x00")
+    if not significant:
+        return _NUMERIC_ZERO
+    nibbles = significant.translate(_DIGIT_PLUS_ONE).hex()[1::2]
+    packed = bytes.fromhex(nibbles if len(nibbles) % 2 == 0 else nibbles + "0") + b"\x00"
+    magnitude = _pack_u32(len(digits) + exponent + 0x8000_0000) + packed
+    return b"\x02" + magnitude.translate(_COMPLEMENT) if sign else b"\x04" + magnitude
+
+
+def _bytes(value: bytes) -> bytes:
+    """Zero bytes escaped, so that the terminator is below every continuation."""
+    if len(value) > PIECE:
+        return sliced.joined([*[_escaped(piece) for piece in sliced.slices(value, PIECE)], b"\x00\x00"])
+    return _escaped(value) + b"\x00\x00"
+
+
+def _escaped(value: bytes) -> bytes:
+    return value.replace(b"\x00", b"\x00\xff")
+
+
+def _text(value: str) -> bytes:
+    if len(value) > PIECE:
+        return _bytes(sliced.encoded(value))
+    return value.encode().replace(b"\x00", b"\x00\xff") + b"\x00\x00"
+
+
+def _citext(value: str) -> bytes:
+    return _text(folded(value))
+
+
+def _hstore(value: object) -> bytes:
+    return _text(pairs_text(value))
+
+
+def _tsvector(value: object) -> bytes:
+    return _text(lexemes_text(value))
+
+
+def _all(head: bytes, count: int, items: Iterable[bytes]) -> bytes:
+    """`head + b"".join(items)`, yielding now and then."""
+    pieces = [head]
+    if count <= ROWS:
+        pieces.extend(items)
+    else:
+        left = iter(items)
+        pieces.extend([sliced.joined(list(islice(left, len(part)))) for part in parts(range(count))])
+    return sliced.joined(pieces)
+
+
+def _json_part(tree: Any) -> bytes:
+    """Null, strings, numbers, booleans, arrays, objects; sizes before contents."""
+    if tree is None:
+        return b"\x01"
+    if isinstance(tree, str):
+        return b"\x02" + _text(tree)
+    if isinstance(tree, bool):
+        return b"\x04\x01" if tree else b"\x04\x00"
+    if isinstance(tree, (Decimal, int)):
+        return b"\x03" + _numeric(Decimal(tree))
+    return _json_container(tree)
+
+
+def _json_container(tree: Any) -> bytes:
+    """Its type stays Any: compiled code would read a long object's length from the dictionary that it derives from."""
+    yield_point()
+    count = len(tree)
+    if hasattr(tree, "items"):
+        return _all(b"\x06" + _pack_u32(count), count, map(_json_member, tree.items()))
+    return _all(b"\x05" + _pack_u32(count), count, map(_json_part, tree))
+
+
+def _json_member(member: tuple[str, Any]) -> bytes:
+    return _text(member[0]) + _json_part(member[1])
+
+
+def _jsonb(value: Any) -> bytes:
+    """PostgreSQL puts an empty array below everything else, but only as a whole value."""
+    tree = value.value
+    return b"\x00" if isinstance(tree, list) and not tree else _json_part(tree)
+
+
+def _bpchar(value: str) -> bytes:
+    return _text(value.rstrip(" "))
+
+
+def _timetz(value: tuple[int, int]) -> bytes:
+    micros, zone = value
+    return _pack_u64(micros + zone * 1_000_000 + _BIAS) + _pack_u32(zone + 0x8000_0000)
+
+
+def _interval(value: tuple[int, int, int]) -> bytes:
+    months, days, micros = value
+    total = (months * 30 + days) * 86_400_000_000 + micros
+    return (total + (1 << 95)).to_bytes(12, "big")
+
+
+def _uuid(value: bytes) -> bytes:
+    assert len(value) == 16, "a uuid is 16 bytes"
+    return value
+
+
+_PAYLOADS: Final[dict[str, Encode]] = {
+    "bool": _bool,
+    "int2": _int,
+    "int4": _int,
+    "int8": _int,
+    "oid": _int,
+    "xid8": _unsigned,
+    "float4": _float,
+    "float8": _float,
+    "numeric": _numeric,
+    "text": _text,
+    "bpchar": _bpchar,
+    "citext": _citext,
+    "hstore": _hstore,
+    "tsvector": _tsvector,
+    "jsonb": _jsonb,
+    "bytea": _bytes,
+    "date": _int,
+    "time": _int,
+    "timetz": _timetz,
+    "timestamp": _int,
+    "interval": _interval,
+    "uuid": _uuid,
+    "enum": _float,
+}
+
+
+# Shapes have no order in SQL, and no place in a btree. Other indexes keep them by a class of widths, and in it by their
+# left edges. So of each class, all that reach a place begin no farther to its left than the greatest width.
+
+_WIDTHS: Final = tuple([8.0**power for power in range(-8, 12)])
+"""The greatest widths of the classes between points and what is wider than all."""
+
+
+class LeftEdge(NamedTuple):
+    """Instead of a shape: the beginning of the keys of all in a class of widths whose left edge is there."""
+
+    width_class: int
+    x: float
+
+
+def _floats(*numbers: float) -> bytes:
+    return b"".join(map(_float, numbers))
+
+
+def _box(box: Any) -> tuple[float, float, bytes]:
+    (high_x, high_y), (low_x, low_y) = box
+    return low_x, high_x, _floats(low_y, high_x, high_y)
+
+
+def _circle(circle: Any) -> tuple[float, float, bytes]:
+    (x, y), radius = circle
+    return x - radius, x + radius, _floats(x, y, radius)
+
+
+def _polygon(polygon: Any) -> tuple[float, float, bytes]:
+    left, right, digest = math.inf, -math.inf, hashlib.sha256()
+    for part in parts(polygon):
+        digest.update(struct.pack(f"<{2 * len(part)}d", *chain.from_iterable(part)))
+        for x, _ in part:
+            left = min(left, x)
+            right = x if x != x else max(right, x)  # NaN is the largest, and stays: max(NaN, x) is NaN
+    return left, right, digest.digest()
+
+
+def _cube(cube: Any) -> tuple[float, float, bytes]:
+    if not cube[0]:
+        raise unsupported("an index over a cube without dimensions")
+    limits = [sorted(pair) for pair in zip(cube[0], cube[-1], strict=True)]
+    # The number of dimensions comes first, so that no cube's key is the beginning of another's.
+    return limits[0][0], limits[0][1], bytes((len(limits),)) + _floats(*chain.from_iterable(limits))
+
+
+_SHAPES: Final[dict[str, Callable[[Any], tuple[float, float, bytes]]]] = {
+    "point": lambda point: (point[0], point[0], _float(point[1])),
+    "box": _box,
+    "circle": _circle,
+    "polygon": _polygon,
+    "cube": _cube,
+}
+"""Shape -> (its left edge, its right edge, what tells it from others)."""
+
+
+def _shape_payload(parts_of: Callable[[Any], tuple[float, float, bytes]]) -> Encode:
+    def encode(shape: Any) -> bytes:
+        if isinstance(shape, LeftEdge):
+            return bytes((shape.width_class,)) + _float(shape.x)
+        left, right, rest = parts_of(shape)
+        return bytes((_width_class(left, right),)) + _float(left) + rest
+
+    return encode
+
+
+def _width_class(left: float, right: float) -> int:
+    if left == right or left != left:
+        return 0
+    width = right - left
+    return len(_WIDTHS) + 1 if width != width else bisect_left(_WIDTHS, width) + 1
+
+
+def width_classes(oid: int) -> tuple[float, ...]:
+    """The greatest width of each class in which an index keeps values of the type: points are in the first."""
+    kind = kind_of(oid)
+    return (0.0, *_WIDTHS, math.inf) if kind in _SHAPES and kind != "point" else (0.0,)
+
+
+def _array_payload(element: Encode) -> Encode:
+    """Elements, then their number (by the terminator), dimensions and bounds: array_cmp's order."""
+
+    def marked(item: Any) -> bytes:
+        return _NULL_LAST if item is None else _VALUE + element(item)
+
+    def encode(value: Any) -> bytes:
+        parts = [_all(b"", len(value.elements), map(marked, value.elements)), _END, bytes((len(value.dims),))]
+        parts.extend(_pack_u32(size) for size in value.dims)
+        parts.extend(_pack_u32(bound + 0x8000_0000) for bound in value.lower)
+        return sliced.joined(parts)
+
+    return encode
+
+
+def _range_payload(bound: Encode) -> Encode:
+    """Empty ranges first, then by the lower bound, then by the upper one: range_cmp's order."""
+
+    def encode(value: Any) -> bytes:
+        flags, lower, upper = value
+        if flags & 1:
+            return b"\x00"
+        first = b"\x01" if lower is None else b"\x02" + bound(lower) + (b"\x01" if flags & 2 else b"\x02")
+        last = b"\x03" if upper is None else b"\x02" + bound(upper) + (b"\x01" if flags & 4 else b"\x00")
+        return b"\x01" + first + last
+
+    return encode
+
+
+def _multirange_payload(ranges: Encode) -> Encode:
+    def marked(value: Any) -> bytes:
+        return _VALUE + ranges(value)
+
+    return lambda value: _all(b"", len(value) + 1, chain(map(marked, value), (_END,)))
+
+
+@lru_cache(maxsize=1024)
+def _field_columns(types: tuple[int, ...]) -> tuple[Encode, ...]:
+    return tuple([_column(oid, descending=False, nulls_first=False) for oid in types])
+
+
+def _record(value: Any) -> bytes:
+    """Field by field, NULL last: record_cmp's order. The value tells the types of its fields."""
+    return b"".join([encode(item) for encode, item in zip(_field_columns(value.types), value, strict=True)])
+
+
+def _payload(oid: int) -> Encode:
+    if is_composite(oid):
+        return _record
+    element = element_of(oid)
+    if element:
+        return _array_payload(_payload(element))
+    if subtype_of(oid):
+        return _range_payload(_payload(subtype_of(oid)))
+    if range_of(oid):
+        return _multirange_payload(_payload(range_of(oid)))
+    if is_shape(oid):
+        return _shape_payload(_SHAPES[kind_of(oid)])
+    payload = _PAYLOADS.get(kind_of(oid))
+    if payload is None:
+        kind = kind_of(oid) or f"with oid {oid}"
+        raise unsupported(f"a key column of type {kind}")
+    return payload
+
+
+def can_be_key(oid: int) -> bool:
+    """Whether all values of the type have an order that keys can carry. That of a composite type depends on its
+    fields."""
+    oid = element_of(oid) or oid
+    oid = range_of(oid) or oid
+    return kind_of(subtype_of(oid) or oid) in _PAYLOADS
+
+
+def is_shape(oid: int) -> bool:
+    """Whether the type has no order, and indexes keep its values by where they are."""
+    return kind_of(oid) in _SHAPES
+
+
+# ---- columns and whole keys ----------------------------------------------------------------------
+
+_WORDS: Final = frozenset(("int2", "int4", "int8", "oid", "date", "time", "timestamp"))
+
+
+def _column(oid: int, *, descending: bool, nulls_first: bool) -> Encode:
+    null = _NULL_FIRST if nulls_first else _NULL_LAST
+    if KIND_OF.get(oid) in _WORDS:
+        if descending:
+            return lambda value: null if value is None else _pack_tagged(2, _BIAS - 1 - value)
+        return lambda value: null if value is None else _pack_tagged(2, value + _BIAS)
+    payload = _payload(oid)
+    if descending:
+        return lambda value: null if value is None else _marked(_complement(payload(value)))
+    return lambda value: null if value is None else _marked(payload(value))
+
+
+def _marked(payload: bytes) -> bytes:
+    return _VALUE + payload if len(payload) <= PIECE else sliced.joined([_VALUE, payload])
+
+
+def _complement(payload: bytes) -> bytes:
+    if len(payload) <= PIECE:
+        return payload.translate(_COMPLEMENT)
+    return sliced.joined([_complement(piece) for piece in sliced.slices(payload, PIECE)])
+
+
+def key_encoder(columns: Sequence[KeyColumn], prefix: bytes = b"") -> KeyEncoder:
+    """A function from the columns' values, in order, to `prefix` and their key bytes.
+
+    Cost:   0.3 us for one integer, 0.2 us more per further column.
+    Raises: QueryError 0A000 for a type without a key order (json).
+    """
+    encoders = [
+        _column(oid, descending=descending, nulls_first=nulls_first) for oid, descending, nulls_first in columns
+    ]
+    if len(encoders) == 1:
+        first = encoders[0]
+        return lambda values: prefix + first(values[0])
+    if len(encoders) == 2:
+        first, second = encoders
+        return lambda values: prefix + first(values[0]) + second(values[1])
+    return lambda values: prefix + b"".join([encode(value) for encode, value in zip(encoders, values, strict=True)])
+
+
+# ---- hashing (frozen) ----------------------------------------------------------------------------
+
+_SPREAD: Final = 0x9E37_79B1  # the golden ratio in 32 bits: makes the linear CRC's top bits mix
+_INT64_MIN: Final = Decimal(-(1 << 63))
+_INT64_MAX: Final = Decimal((1 << 63) - 1)
+
+
+def _hash16_of(encoded: bytes) -> int:
+    return ((zlib.crc32(encoded) * _SPREAD) & 0xFFFF_FFFF) >> 16
+
+
+def _canonical_numeric(value: Decimal) -> bytes:
+    """An integral numeric hashes as the integer that it equals."""
+    if value.is_finite() and _INT64_MIN <= value <= _INT64_MAX:
+        whole = int(value)
+        if whole == value:
+            return _pack_u64(whole + _BIAS)
+    return _numeric(value)
+
+
+def hash_input(oids: Sequence[int]) -> KeyEncoder:
+    """The canonical bytes of values: their ascending key, numerics as integers where equal."""
+
+    def column(oid: int) -> Encode:
+        if KIND_OF.get(oid) != "numeric":
+            return _column(oid, descending=False, nulls_first=True)
+        return lambda value: _NULL_FIRST if value is None else _VALUE + _canonical_numeric(value)
+
+    encoders = [column(oid) for oid in oids]
+    if len(encoders) == 1:
+        first = encoders[0]
+        return lambda values: first(values[0])
+    return lambda values: b"".join([encode(v) for encode, v in zip(encoders, values, strict=True)])
+
+
+_kept_hash_input: Final = lru_cache(maxsize=1024)(hash_input)
+
+
+def hasher(oids: Sequence[int]) -> Callable[[Sequence[Any]], int]:
+    """A function from values to their 16-bit hash; its top six bits are the bucket."""
+    encode = hash_input(oids)
+    return lambda values: _hash16_of(encode(values))
+
+
+def hash16_of(values: Sequence[Any], oids: Sequence[int]) -> int:
+    """The frozen 16-bit hash of values, as in the keys of tables with a shard key."""
+    return _hash16_of(_kept_hash_input(tuple(oids))(values))
+
+
+def bucket_of(values: Sequence[Any], oids: Sequence[int]) -> int:
+    """The frozen hash bucket of values, 0 to BUCKETS - 1."""
+    return hash16_of(values, oids) >> 10
+
+
+# ---- prefixes ------------------------------------------------------------------------------------
+
+
+def meta_key(*parts: str | int) -> bytes:
+    """The system key, or the prefix of system keys, made of `parts`.
+
+    Keys that begin with the same part must agree in the number and kinds of their parts; then no
+    full key is a prefix of another. Integers sort as such, and before strings.
+    """
+    return b"s" + b"".join(
+        [_pack_tagged(1, part + _BIAS) if isinstance(part, int) else b"\x02" + _text(part) for part in parts]
+    )
+
+
+def hash_prefix(bucket: int, table_id: int, index_id: int) -> bytes:
+    """Prefix of one bucket of a hash-sharded table's index."""
+    assert 0 <= bucket < BUCKETS, "bucket out of range"
+    return b"h" + bucket.to_bytes(2, "big") + _pack_place(table_id, index_id)
+
+
+def colocated_prefix(shard_key: Sequence[Any], oids: Sequence[int], table_id: int, index_id: int) -> bytes:
+    """Prefix of the keys of one shard-key value in a table (or an index that holds the shard key)."""
+    if len(shard_key) == 1 and type(shard_key[0]) is int:  # equal values of other types may have other keys
+        return _integer_prefix(shard_key[0], oids[0], table_id, index_id)
+    return shard_key_prefix(shard_key, oids) + _pack_place(table_id, index_id)
+
+
+@lru_cache(maxsize=4096)
+def _integer_prefix(value: int, oid: int, table_id: int, index_id: int) -> bytes:
+    return shard_key_prefix((value,), (oid,)) + _pack_place(table_id, index_id)
+
+
+def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
+    """Prefix of everything, of all tables, that lives with one shard-key value.
+
+    Equal values of different integer types (and numeric) give the same prefix, so that tables meet.
+    """
+    canonical = _kept_hash_input(tuple(oids))(shard_key)
+    return b"g" + _hash16_of(canonical).to_bytes(2, "big") + canonical
+
+
+def commit_key_prefix(bucket: int) -> bytes:
+    """Prefix of one bucket of the records of commit keys."""
+    return hash_prefix(bucket, _NO_TABLE, 0)
+
+
+def journal_prefix(bucket: int, database: int) -> bytes:
+    """Prefix of one bucket of a database's journal."""
+    return hash_prefix(bucket, _NO_TABLE, database)
+
+
+def commit_key_record(*parts: str) -> bytes:
+    """Where the record of a commit key lives: a function of the key and of whose it is, and nothing else."""
+    digest = hashlib.sha256(b"".join([_text(part) for part in parts])).digest()
+    return commit_key_prefix(digest[0] >> 2) + digest
+
+
+def range_prefix(table_id: int, index_id: int) -> bytes:
+    """Prefix of a range-sharded table's index."""
+    return b"r" + _pack_place(table_id, index_id)
+
+
+@lru_cache(maxsize=1024)
+def bucket_prefixes(table_id: int, index_id: int) -> tuple[bytes, ...]:
+    """`hash_prefix` of every bucket of one index."""
+    return tuple([hash_prefix(bucket, table_id, index_id) for bucket in range(BUCKETS)])
+
+
+def hashed_key_encoder(
+    columns: Sequence[KeyColumn], table_id: int, index_id: int, hashed: int | None = None
+) -> KeyEncoder:
+    """Full keys of a hash-sharded table's index: bucket of the first `hashed` columns, then all.
+
+    `hashed` is the number of columns that place the entry (default all); further columns, such as
+    the primary key behind a non-unique index's columns, order entries inside the bucket.
+    """
+    count = len(columns) if hashed is None else hashed
+    prefixes = bucket_prefixes(table_id, index_id)
+    encode = key_encoder(columns)
+    ascending = all(KIND_OF.get(oid) != "numeric" and not descending for oid, descending, _ in columns[:count])
+    if count == len(columns) == 1 and ascending:
+        # One ascending column: the key bytes are the hash input, except for where NULL sorts.
+        column = _column(columns[0][0], descending=False, nulls_first=columns[0][2])
+        null_bucket = bucket_of((None,), (columns[0][0],))
+
+        def encode_single(values: Sequence[Any]) -> bytes:
+            value = values[0]
+            encoded = column(value)
+            if value is None:
+                return prefixes[null_bucket] + encoded
+            return prefixes[(zlib.crc32(encoded) * _SPREAD & 0xFFFF_FFFF) >> 26] + encoded
+
+        return encode_single
+    hash_of = hasher([oid for oid, _, _ in columns[:count]])
+    return lambda values: prefixes[hash_of(values[:count]) >> 10] + encode(values)
+
+
+def bucket_boundary(bucket: int) -> bytes:
+    """The smallest key of a hash bucket; where initial shards meet."""
+    return b"h" + bucket.to_bytes(2, "big")
+
+
+def colocated_boundary(hash16: int) -> bytes:
+    """The smallest key of a shard-key hash; where shards of shard-key tables meet."""
+    return b"g" + hash16.to_bytes(2, "big")
+
+
+def without_values(key: bytes) -> bytes:
+    """The beginning of a key that tells nothing of its row: its kind, and its hash or its table and index."""
+    return key[: {b"g": 3, b"h": 11, b"r": 9}.get(key[:1], 1)]
+
+
+def prefix_end(key: bytes) -> bytes:
+    """The smallest key greater than every key that begins with `key`."""
+    trimmed = key.rstrip(b"\xff")
+    assert trimmed, "a prefix of 0xff bytes has no end"
+    return trimmed[:-1] + bytes((trimmed[-1] + 1,))

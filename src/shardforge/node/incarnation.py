@@ -1,0 +1,158 @@
+"""The parts of one membership of a node: the store, the catalog and the instance that sessions belong to.
+
+All of it is built when the node joins the others, and dropped when it stops or was declared dead. So nothing that the
+others have given up on (locks, caches, reserved numbers, plans) can outlive it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from shardforge.config.live import LiveConfig
+from shardforge.config.loading import first_password
+from shardforge.ids import NodeId
+from shardforge.node.unreadable import tell_unreadable
+from shardforge.ports import Blocking, Clock, Upstreams
+from shardforge.scheduler.cleanup import undone_by
+from shardforge.server.authentication import SUPERUSER
+from shardforge.shard.services import ShardServices
+from shardforge.sql.bulk.workers import Workers
+from shardforge.sql.catalog.passwords import secret_of
+from shardforge.sql.catalog.purge import Purger
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.columnar.copy import ColumnarCopy
+from shardforge.sql.columnar.keeper import Keeper
+from shardforge.sql.columnar.queries import ColumnarQueries
+from shardforge.sql.columnar.sharing import CopyService, SharedCopy
+from shardforge.sql.session.background_analysis import summarize
+from shardforge.sql.session.cluster.sharing import share
+from shardforge.sql.session.cluster.system_settings import read_settings
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.plan_cache.cache import PlanCache
+from shardforge.sql.session.process_ids import ProcessIds
+from shardforge.sql.session.session import Session
+from shardforge.sql.session.subscriptions.workers import run_subscriptions
+from shardforge.sql.session.temporary import look_after_orphans
+from shardforge.sql.statistics.renewal import Renewer
+from shardforge.sql.vectors.indexes import VectorIndexes
+from shardforge.sql.virtual import virtual_tables
+from shardforge.storage.spill import SpillSpace
+from shardforge.telemetry.counters import Telemetry
+from shardforge.txn.store import Store, join_store
+
+
+def _columnar(
+    instance: Instance, store: Store, workers: Workers, renewer: Renewer, machine: NodeId | None
+) -> ColumnarQueries:
+    """The service that answers large queries. Nothing is loaded or copied before there is a large table."""
+    catalog, clock, spill, config = instance.catalog, instance.clock, instance.spill, instance.config.columns
+    if machine is not None:
+        return ColumnarQueries(SharedCopy(machine, catalog, store.membership, clock, config, spill), instance.telemetry)
+    directory = None if spill.directory is None else spill.directory / "columns"
+    copy = ColumnarCopy(catalog, workers, store.services.blocking, clock, config, directory, spill)
+    keeper = Keeper(copy, catalog, workers, instance.usage, clock, renewer.commits)
+    return ColumnarQueries(copy, instance.telemetry, keeper.run(), CopyService(copy, catalog, store.membership).run())
+
+
+class ServingTerm:
+    """One membership. Made by `begin`."""
+
+    def __init__(
+        self,
+        store: Store,
+        instance: Instance,
+        work: Mapping[str, Coroutine[Any, Any, None]],
+    ) -> None:
+        """`work`: what runs in the background, by name."""
+        self.store = store
+        self.instance = instance
+        self._work = [asyncio.create_task(one, name=name) for name, one in work.items()]
+
+    @classmethod
+    async def begin(
+        cls,
+        services: ShardServices,
+        live: LiveConfig,
+        clock: Clock,
+        blocking: Blocking,
+        upstreams: Upstreams,
+        telemetry: Telemetry,
+        randomness: random.Random,
+        set_log_level: Callable[[str], None],
+        started_us: int,
+        machine: NodeId | None,
+    ) -> ServingTerm:
+        """Wait until a controller admits this node, and load the catalog. `machine`: see `Member`."""
+        config = live.now
+        host, store = services.host, await join_store(services, config)
+        host.damaged()  # what was met just now counts from the first statement on
+        try:
+            catalog = await CatalogStore.open(
+                store, virtual_tables(), default_sharding=config.sharding.strategy, locale=config.sql.initial_locale
+            )
+        except BaseException:
+            await store.end()
+            raise
+        in_memory = config.storage.engine == "memory"
+        directory = None if in_memory else Path(config.cluster.data_directory)
+        spill = SpillSpace(directory, config.columns.spill_size, host.lacks_space)
+        workers = Workers(blocking, None if directory is None else directory / "bulk")
+        instance = Instance(
+            live=live,
+            store=store,
+            catalog=catalog,
+            clock=clock,
+            telemetry=telemetry,
+            random=randomness,
+            plans=PlanCache(config.sql.statement_cache_size),
+            set_log_level=set_log_level,
+            started_us=started_us,
+            process_ids=ProcessIds(host.node, store.membership.start),
+            spill=spill,
+            workers=workers,
+            upstreams=upstreams,
+        )
+        share(instance, store)
+        look_after_orphans(instance, store, Session)
+        store.while_controller(partial(run_subscriptions, instance))
+        saved = None if directory is None else directory / "vectors"
+        instance.vectors = VectorIndexes(catalog, blocking, clock, config.vectors, saved, host.lacks_space)
+        instance.renewer = renewer = Renewer(store, catalog, clock, enabled=config.sql.auto_analyze)
+        if config.columns.enabled:
+            instance.columnar = _columnar(instance, store, workers, renewer, machine)
+        term = cls(
+            store,
+            instance,
+            {
+                "purge": Purger(catalog, store).run(),
+                "statistics": renewer.run(partial(summarize, instance)),
+                "unreadable": tell_unreadable(host, instance, clock),
+            },
+        )
+        await undone_by(term._prepare_logins(), term.end)
+        return term
+
+    async def _prepare_logins(self) -> None:
+        """No client may come in before the rules and the first password hold."""
+        await read_settings(self.instance)
+        role, security = self.instance.catalog.role_named(SUPERUSER), self.instance.config.security
+        if role is not None and role.verifier is None and (password := first_password(security)):
+            session = Session(self.instance, user=SUPERUSER, database=self.instance.catalog.open_database())
+            try:
+                await session.execute(f"ALTER ROLE {SUPERUSER} PASSWORD '{secret_of(password)}'")
+            finally:
+                await session.close()
+
+    async def end(self) -> None:
+        """Stop what works in the background. Sessions have been ended before."""
+        for task in self._work:
+            task.cancel()
+        await asyncio.gather(*self._work, return_exceptions=True)
+        await self.instance.end()
+        await self.instance.catalog.close()
+        await self.store.end()

@@ -1,0 +1,407 @@
+"""The one way to a shard: call its leader. In the leader's process that is a function call, and elsewhere a message.
+
+A process knows each shard by a handle, which stands for one tenure of one leader. A new leader's roll call tells every
+process of it. That retires the old handle, and ends the calls that wait for a leader which has fallen silent. A process
+that has missed a roll call, or has just begun, asks all nodes what they lead.
+Invariant: the handles tile the key space, and a tenure never gives way to an older one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+from shardforge.ids import NodeId, ShardId, Timestamp
+from shardforge.ports import Clock, Network
+from shardforge.scheduler.waiting import Signal, settle
+from shardforge.shard.calls import pack, unpack
+from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START, ShardDescriptor, Span
+from shardforge.shard.host import Host
+from shardforge.shard.leader.messages import (
+    METHOD,
+    MOVED,
+    WORKING,
+    Answer,
+    Bounds,
+    Call,
+    Close,
+    ClosedAt,
+    Location,
+    MovedError,
+    decode,
+    encode,
+)
+from shardforge.shard.reader import ShardReader
+from shardforge.shard.replica import Replica
+from shardforge.shard.router import Router
+
+if TYPE_CHECKING:
+    from shardforge.shard.leader.leader import Leader
+
+LOCATE: Final = "shard.locate"
+UNKNOWN: Final = ShardId(-1)
+UNREACHABLE_SECONDS: Final = 10.0
+"""How long a call looks for a leader."""
+ANSWER_SECONDS: Final = 2.5
+"""A leader answers `Working` well before."""
+BYTES_A_SECOND: Final = 5e6
+"""A large call has more time, as if the network were so slow."""
+PAUSE_SECONDS_MIN: Final = 0.02
+PAUSE_SECONDS_MAX: Final = 0.25
+LOCATE_SECONDS: Final = 0.5
+COPY_SECONDS: Final = 2.0
+"""How long a follower is given to catch up, for work that reads its files."""
+APPLY_SECONDS: Final = 0.005
+"""How long a reader waits for its replica to apply entries that it has, before it asks the leader."""
+READ_SHARDS_MAX: Final = 16
+UNREAD_DRAWS_MAX: Final = 32
+"""A shard's read index is no longer fetched with timestamps after so many were drawn without a read of it."""
+
+
+class Shard:
+    """The handle of a shard under one leader, or of a span while no leader is known."""
+
+    def __init__(
+        self, access: Access, descriptor: ShardDescriptor, age: int, node: int = 0, leader: Leader | None = None
+    ) -> None:
+        self.id = descriptor.id
+        self.descriptor = descriptor
+        """Its epoch is 0 where the span's shard is not known."""
+        self.node = NodeId(node)
+        self.age = age
+        """The newest tenure that was heard of in the span."""
+        self.tenure = age if node else 0
+        self.leader = leader
+        """The leader, if it is in this process."""
+        self.retired = False
+        self.recovering_at = 0.0
+        """When the span's next leader last said that it is still finding its intents."""
+        self.listeners: list[Callable[[], None]] = []
+        """Each is called when it is retired."""
+        self._access = access
+        self._sent: dict[asyncio.Future[bytes], None] = {}
+        self._retirement = Signal()
+        self._copy: ShardReader | None = None
+        self._copied = 0
+        """The replica on this node has every commit up to this timestamp."""
+        self._offer = (0, 0)
+        """A later timestamp, and the entry that the replica has to apply for it."""
+        self._expected = 0
+        """The timestamp up to which the leader has told the replica to apply at once."""
+        self.unread_draws = 0
+
+    def retire(self) -> None:
+        """Another handle has taken the place of this one."""
+        self.retired, self.leader, self._copy = True, None, None
+        self._retirement.send()
+        for sent in self._sent:
+            settle(sent, MOVED)
+        for listener in self.listeners:
+            listener()
+
+    # ---- calls -----------------------------------------------------------------------------------
+
+    async def ask(self, call: Call) -> Any:
+        """The leader's answer. Raises its refusal, MovedError, and 57P03 when there is no leader for long."""
+        leader = self.leader
+        if leader is None:
+            return await self._by_message(call)
+        answer = leader.answer(call)
+        return answer if isinstance(answer, Answer) else await answer
+
+    async def _by_message(self, call: Call) -> Any:
+        access = self._access
+        access.calls += 1
+        number, repeated, working = access.calls, False, False
+        heard, pause, seconds = access.now(), PAUSE_SECONDS_MIN, ANSWER_SECONDS
+        while not self.retired:
+            data = b""
+            if self.tenure:
+                sent = self._send(number, repeated, None if working else call, seconds)
+                try:
+                    data = await sent
+                except NetworkError as error:
+                    if error.sqlstate != "08006":
+                        raise
+                finally:
+                    del self._sent[sent]
+            working = data == WORKING
+            if working:
+                heard = access.now()
+            elif data == MOVED:
+                access.forget(self)
+            elif data:
+                return decode(data, of_calls=False)
+            elif (
+                access.now() - max(heard, self.recovering_at) > UNREACHABLE_SECONDS or access.failure(self) is not None
+            ):
+                raise self._unreachable()
+            elif not self.retired:
+                access.search()
+                await self._retirement.wait(pause)
+                repeated, pause, seconds = True, min(2 * pause, PAUSE_SECONDS_MAX), 2 * ANSWER_SECONDS
+        raise MovedError
+
+    def _send(self, number: int, repeated: bool, call: Call | None, seconds: float) -> asyncio.Future[bytes]:
+        body = encode((self.id, self.tenure, number, repeated, call))
+        sent = self._access.network.call(self.node, METHOD, body, seconds + len(body) / BYTES_A_SECOND)
+        self._sent[sent] = None
+        return sent
+
+    def send_once(self, call: Call) -> asyncio.Future[bytes]:
+        """Send a call that only reads to a leader in another process. `answer_in` has to follow."""
+        self._access.calls += 1
+        return self._send(self._access.calls, False, call, ANSWER_SECONDS)
+
+    def answer_in(self, sent: asyncio.Future[bytes]) -> Any:
+        """The answer that `send_once` has got. None: it takes `ask`, which also explains what went wrong."""
+        del self._sent[sent]
+        if sent.cancelled() or sent.exception() is not None or sent.result() in (MOVED, WORKING):
+            return None
+        try:
+            return decode(sent.result(), of_calls=False)
+        except NetworkError:
+            return None
+
+    def _unreachable(self) -> ConsensusError:
+        failure = self._access.failure(self)
+        name = f"shard {self.id}" if self.descriptor.epoch else "a shard"
+        return ConsensusError(
+            f"{name} cannot be reached at present" if failure is None else f"{name} has stopped: {failure}",
+            hint="Try again in a moment, or look at it with: shardforge cluster status",
+        )
+
+    # ---- reads of this node's replica ------------------------------------------------------------
+
+    def reader(self, timestamp: int) -> ShardReader | None:
+        """The replica on this node, if it has the commits up to a timestamp but for those that it has marks of."""
+        leader = self.leader
+        if leader is not None:
+            return leader if leader.reads_at(timestamp) else None
+        copy = self._copy
+        if copy is None or not copy.is_current() or timestamp < copy.replica.collected:
+            return None
+        if timestamp > self._copied and copy.replica.applied >= self._offer[1]:
+            self._copied = self._offer[0]
+        if timestamp > self._copied:
+            return None
+        self._access.replica_reads += 1
+        self.unread_draws = 0
+        return copy
+
+    def offer(self, timestamp: int, index: int) -> None:
+        """The leader has named the read index of a timestamp; 0 is none."""
+        if not index or self.leader is not None or self.retired:
+            return
+        if self._copy is None or not self._copy.is_current():
+            replica = self._access.host.find(self.id)
+            if replica is None or not replica.is_whole or replica.descriptor.epoch != self.descriptor.epoch:
+                return
+            self._copy, self._copied = ShardReader(replica), 0
+        if timestamp > self._offer[0]:
+            self._offer = timestamp, index
+        self._access.note_read(self)
+
+    def expect(self, timestamp: int, index: int) -> None:
+        """A read index has come with its timestamp, and the replica is about to apply that entry; 0 is none."""
+        copy = self._copy
+        if index and copy is not None and timestamp > self._offer[0]:
+            if copy.replica.applied >= self._offer[1]:
+                self._copied = self._offer[0]
+            self._offer, self._expected = (timestamp, index), timestamp
+
+    async def catches_up(self, timestamp: int) -> bool:
+        """Wait for a replica that is about to have the commits up to a timestamp. True: `reader` is worth a look."""
+        copy, index = self._copy, self._offer[1]
+        if copy is None or not self._copied < timestamp <= self._expected or not copy.is_current():
+            return False
+        applied = Signal()
+        if copy.replica.last_index < index or not copy.replica.when_applied(index, applied.send):
+            return False
+        if await applied.wait(APPLY_SECONDS):
+            return True
+        self._expected = 0
+        return False
+
+    async def copy_at(self, timestamp: Timestamp, spans: Sequence[Bounds] = ()) -> Replica | None:
+        """This node's replica, once its engine has every commit for which `Close` waits. Raises: as `ask`."""
+        replica = self._access.host.find(self.id)
+        if replica is None:
+            return None
+        closed: ClosedAt = await self.ask(Close(timestamp, wait=True, spans=spans))
+        applied = Signal()
+        if replica.when_applied(closed.index, applied.send):
+            await applied.wait(COPY_SECONDS)
+        fits = replica.descriptor.epoch == self.descriptor.epoch and replica.collected <= timestamp
+        return replica if fits and replica.is_whole and replica.applied >= closed.index else None
+
+
+class Access:
+    """One node's map of the shards and their leaders."""
+
+    def __init__(self, host: Host, network: Network, nodes: Callable[[], Iterable[NodeId]], clock: Clock) -> None:
+        self.host = host
+        self.network = network
+        self.calls = clock.wall_us()
+        """The number of the last call. A process that starts again does not use its former numbers."""
+        self.listeners: list[Callable[[], None]] = []
+        """Each is called when the map has changed."""
+        self.recovering: list[Location] = []
+        """The leaders here that are finding their intents. Their tenure is still 0, so release 0.3.0 ignores them."""
+        self.replica_reads = 0
+        """How often a replica was read here that another node leads."""
+        self._read: list[Shard] = []
+        self._nodes = nodes
+        self._clock = clock
+        self._searches: dict[NodeId, asyncio.Future[bytes]] = {}
+        self._searched = -PAUSE_SECONDS_MIN
+        self.router: Router[Shard] = Router([self._vacant(KEY_SPACE_START, KEY_SPACE_END, 0)])
+        network.serve(LOCATE, self._on_locate)
+
+    def now(self) -> float:
+        """Seconds of the monotonic clock."""
+        return self._clock.monotonic_ns() / 1e9
+
+    def is_alone(self) -> bool:
+        """Whether this node knows of no other."""
+        return all(node == self.host.node for node in self._nodes())
+
+    def failure(self, shard: Shard) -> Exception | None:
+        """Why a shard has stopped that no other node can lead."""
+        replica = self.host.find(shard.id)
+        return replica.failure if replica is not None and replica.alone else None
+
+    # ---- read indexes that come with timestamps --------------------------------------------------
+
+    def note_read(self, shard: Shard) -> None:
+        """A read has called a leader, though this node has a replica."""
+        shard.unread_draws = 0
+        if shard.node == self.router.shard_of(META_START).node and shard not in self._read:
+            self._read = [*self._read, shard][-READ_SHARDS_MAX:]
+
+    def read_lately(self) -> list[Shard]:
+        """The shards whose read indexes are worth asking for with the next timestamp."""
+        for shard in self._read:
+            shard.unread_draws += 1
+        self._read = [shard for shard in self._read if shard.unread_draws <= UNREAD_DRAWS_MAX and not shard.retired]
+        return self._read
+
+    # ---- calls that follow moves -----------------------------------------------------------------
+
+    async def ask_at(self, key: bytes, call: Call) -> Any:
+        """The answer of whichever leader has a key. Raises: as `Shard.ask`, but for MovedError."""
+        while True:
+            try:
+                return await self.router.shard_of(key).ask(call)
+            except MovedError:
+                continue
+
+    async def ask_over(self, spans: Iterable[Bounds], call: Call) -> list[tuple[Shard, Any]]:
+        """The answers of leaders that together have all keys of the spans. Raises: as `ask_at`."""
+        found: list[tuple[Shard, Any]] = []
+        while True:
+            shards = list({shard: None for start, end in spans for shard, _, _ in self.router.shards_of(start, end)})
+            answers = await ask_all([(shard, call) for shard in shards])
+            pairs = list(zip(shards, answers, strict=True))
+            found += [pair for pair in pairs if pair[1] is not None]
+            spans = [shard.descriptor.span.bounds for shard, answer in pairs if answer is None]
+            if not spans:
+                return found
+
+    # ---- the map ---------------------------------------------------------------------------------
+
+    def learn(self, location: Location, leader: Leader | None = None) -> None:
+        """A leader has said what it leads."""
+        span = location.descriptor.span
+        if not location.tenure:
+            for shard, _, _ in self.router.shards_of(span.start, span.end):
+                shard.recovering_at = self.now()
+        elif all(shard.age < location.tenure for shard, _, _ in self.router.shards_of(span.start, span.end)):
+            self._install(Shard(self, location.descriptor, location.tenure, location.node, leader))
+
+    def seed(self, descriptors: Iterable[ShardDescriptor]) -> None:
+        """Name the shards of spans of which nothing is known."""
+        for descriptor in descriptors:
+            known = [shard for shard, _, _ in self.router.shards_of(descriptor.span.start, descriptor.span.end)]
+            if not any(shard.descriptor.epoch for shard in known):
+                self._install(Shard(self, descriptor, min([shard.age for shard in known])))
+
+    def forget(self, shard: Shard) -> None:
+        """A handle's tenure is over, and the next one is not known."""
+        if not shard.retired:
+            self._install(Shard(self, shard.descriptor, shard.age))
+
+    def _install(self, new: Shard) -> None:
+        start, end = new.descriptor.span.bounds
+        old = [shard for shard, _, _ in self.router.shards_of(start, end)]
+        low, high = old[0].descriptor.span.start, old[-1].descriptor.span.end
+        before = [self._vacant(low, start, old[0].age)] if low < start else []
+        behind = [self._vacant(end, high, old[-1].age)] if end < high else []
+        self.router.splice([*before, new, *behind])
+        for shard in old:
+            shard.retire()
+        for listener in self.listeners:
+            listener()
+
+    def _vacant(self, start: bytes, end: bytes, age: int) -> Shard:
+        return Shard(self, ShardDescriptor(UNKNOWN, Span(start, end), 0), age)
+
+    def search(self) -> None:
+        """Ask the other nodes what they lead, unless that was done a moment ago."""
+        if self.now() - self._searched < PAUSE_SECONDS_MIN:
+            return
+        self._searched = self.now()
+        for location in self.recovering:
+            self.learn(location)
+        for node in self._nodes():
+            if node != self.host.node and node not in self._searches:
+                asked = self._searches[node] = self.network.call(node, LOCATE, b"", LOCATE_SECONDS)
+                asked.add_done_callback(partial(self._located, node))
+
+    async def locate(self) -> None:
+        """Return when the nodes that answer have said what they lead."""
+        self.search()
+        if self._searches:
+            await asyncio.wait(self._searches.values())
+
+    def _located(self, node: NodeId, asked: asyncio.Future[bytes]) -> None:
+        del self._searches[node]
+        if not asked.cancelled() and asked.exception() is None:
+            for location in unpack(asked.result(), list[Location]):
+                self.learn(location)
+
+    def _on_locate(self, _sender: NodeId, _body: bytes) -> bytes:
+        serving = [shard.leader.location for shard in self.router.shards if shard.leader is not None]
+        return pack(serving + self.recovering)
+
+
+async def ask_all(calls: Sequence[tuple[Shard, Call]]) -> list[Any]:
+    """Make calls at once, and return their answers; None for each that met MovedError.
+
+    Raises: the first other error, when all calls have ended.
+    """
+    loop = asyncio.get_running_loop()
+    others = [loop.create_task(_outcome(shard, call)) for shard, call in calls[1:]]
+    try:
+        found = [await _outcome(calls[0][0], calls[0][1])] if calls else []
+        for task in others:
+            found.append(await task)  # noqa: PERF401  # mypyc takes no await in a comprehension here
+    finally:
+        for task in others:
+            task.cancel()
+    for answer in found:
+        if isinstance(answer, DatabaseError):
+            raise answer
+    return found
+
+
+async def _outcome(shard: Shard, call: Call) -> Any:
+    try:
+        return await shard.ask(call)
+    except MovedError:
+        return None
+    except DatabaseError as error:
+        return error

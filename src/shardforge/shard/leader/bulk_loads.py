@@ -1,0 +1,191 @@
+"""The calls of large transactions and loads: intents long before COMMIT, and files (`txn.bulk`).
+
+Streamed intents have no marks, so no reader sees them or waits for them. Row locks keep writers away.
+Invariant: a key has one intent. An index entry has no lock of its own, so its next writer may come before its last one
+has been told to finish here, and waits (`way_cleared`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Sequence
+from itertools import chain
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import StorageError, serialization_failure
+from shardforge.ids import INFINITY, Timestamp
+from shardforge.scheduler.chunks import Pile, in_order
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.waiting import settle
+from shardforge.scheduler.yielding import each, run_preemptible, yield_now
+from shardforge.shard.command import Clear, Command, Ingest, Link, Outcome, Piece, Prepare, PrepareFile
+from shardforge.shard.leader.endings import STEP
+from shardforge.shard.leader.leader import Holder, Leader, lost_locks
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import DONE, Answer, Granted, Mark, Order, Stream, Unmark
+from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
+from shardforge.shard.leader.recovery import add_in_steps
+from shardforge.shard.reader import PLACE_BYTES
+from shardforge.shard.weights import size_of
+from shardforge.storage.rocksdb.waits import rate_at
+
+WAY_SECONDS: Final = 10.0
+"""How long a writer waits for another's open mark. Only one that has lost its locks can stay in the way."""
+
+
+async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> None:
+    """Return when no other transaction may yet commit the keys. `resolved`: committed intents have gone too."""
+    by_key, now = leader.pending.by_key, leader.leaders.access.now
+    end = now() + WAY_SECONDS
+    while True:
+        leader.check_holder(holder)
+        marks = [by_key[key] for key in keys if key in by_key] if by_key.has_any(keys) else []
+        other = next((one for one in marks if one.txn != holder.txn and (resolved or not one.committed)), None)
+        streams = [one.streamed for one in leader.streams.values() if one is not holder and one.streamed]
+        if other is None and not any(streamed.has_any(keys) for streamed in streams):
+            return
+        if now() > end and (other is None or not other.ending):
+            raise serialization_failure()
+        leader.contended = True
+        await (leader.leaders.clock.sleep(POLL_SECONDS) if other is None else leader.wait_for(other))
+
+
+async def stream(leader: Leader, call: Stream) -> Answer:
+    """See `Stream`."""
+    txn, keys = call.txn, [key for key, _ in call.writes]
+    holder = leader.holder(txn)
+    await load_admitted(leader, txn)
+    await way_cleared(leader, holder, [*keys, *call.loaded], resolved=True)
+    if call.step < holder.step or txn in leader.pending.commits:
+        raise lost_locks()
+    holder.step, leader.streams[txn], roll = call.step, holder, leader.roll
+    if holder.streamed is None:
+        holder.streamed = KeyTable()
+    if call.loaded:
+        holder.loaded = holder.loaded or KeyTable()
+        holder.loaded.set_all(call.loaded, None)
+    if keys:
+        for key, value in call.writes:
+            holder.streamed[key] = value is not None
+        holder.streamed_bytes += size_of(call.writes)
+        await _logged(
+            leader, Prepare(txn, Timestamp(0), leader.oracle.last, leader.term, call.anchor, call.writes), holder
+        )
+    return Granted(roll, ())
+
+
+def _logged(leader: Leader, command: Command, holder: Holder) -> Awaitable[None]:
+    """Like `Leader.log`, for a statement that may be cancelled."""
+    holder.busy += 1
+    applied: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def done(outcome: Outcome) -> None:
+        holder.busy -= 1
+        leader.changed.send()
+        if outcome is Outcome.APPLIED:
+            settle(applied, None)
+        elif not applied.done():
+            applied.set_exception(leader.failure(outcome))
+
+    leader.propose(command, done)
+    return applied
+
+
+async def mark_large(leader: Leader, holder: Holder, call: Mark) -> None:
+    """Mark what was streamed or loaded, letting others run. With neither, the mark only keeps timestamps open."""
+    await load_admitted(leader, holder.txn)
+    await leader.idle(holder.txn)
+    leader.check_holder(holder)
+    known = leader.pending.commits.get(holder.txn)
+    if known is not None:
+        if known.ending:
+            raise lost_locks()
+        return
+    leader.streams[holder.txn] = holder
+    holder.busy += 1
+    try:
+        commit = await run_preemptible(_large_mark, holder)
+        leader.check()
+        commit.floor, commit.anchor = max(call.floor, leader.oracle.last), call.anchor
+        if not await add_in_steps(leader.pending, commit):
+            leader.check()
+            raise serialization_failure()
+    finally:
+        holder.busy -= 1
+        leader.changed.send()
+
+
+def _large_mark(holder: Holder) -> PendingCommit:
+    """A mark of many keys that no scan has to sort. It yields."""
+    keys = Pile(in_order(holder.streamed or ()))
+    if holder.loaded is None:
+        return PendingCommit(holder.txn, Timestamp(0), keys, keys)
+    commit = PendingCommit(holder.txn, Timestamp(0), keys)
+    commit.keys = Pile(chain(each(keys), each(holder.loaded)))
+    commit.places = {key[:PLACE_BYTES] for key in each(commit.keys)}
+    return commit
+
+
+async def unmark(leader: Leader, call: Unmark) -> Answer:
+    """See `Unmark`."""
+    holder = leader.holder(call.txn)
+    await leader.idle(call.txn)
+    leader.check_holder(holder)
+    commit = leader.pending.commits.get(call.txn)
+    if call.step < holder.step or not leader.stands(call.txn, call.roll) or (commit is not None and commit.ending):
+        raise lost_locks()
+    holder.step = call.step
+    if commit is not None:
+        holder.busy += 1
+        try:
+            if commit.files:
+                await leader.log(Link(call.txn, Timestamp(0), commit.files))
+            await back_to_streaming(leader, holder, commit)
+        finally:
+            holder.busy -= 1
+            leader.changed.send()
+    return DONE
+
+
+async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommit) -> None:
+    """Take the mark off the intents of a transaction that has no timestamp, letting others run."""
+    found = commit.intents if holder.streamed is None else ()  # a new leader knows them only by the mark
+    streamed = holder.streamed = holder.streamed or KeyTable()
+    leader.streams[holder.txn] = holder
+    for start in range(0, len(commit.keys), STEP):
+        streamed.set_all([key for key in found[start : start + STEP] if key not in commit.files], True)
+        leader.pending.release(commit, commit.keys[start : start + STEP])
+        await yield_now()
+    leader.pending.close(commit)
+
+
+async def order(leader: Leader, call: Order) -> Answer:
+    """See `Order`."""
+    command: Any = call.command
+    if isinstance(command, Clear):
+        for start, end in command.spans:  # a commit that is resolved later would leave rows behind
+            while marks := leader.pending.visible_in(start, end, INFINITY):
+                await leader.wait_for(marks[0])
+    leader.check()
+    holder = leader.holders.get(call.txn) or Holder(call.txn)
+    if call.txn:
+        commit = leader.pending.commits.get(call.txn)
+        if commit is None or commit.ending or call.txn not in leader.holders or call.step < holder.step:
+            raise lost_locks()
+        if isinstance(command, (Piece, Ingest)) and command.first in holder.linked:
+            return DONE  # a late copy of a piece would stay for ever, and a second Ingest would lack the others
+        if isinstance(command, Ingest):
+            holder.linked = (*holder.linked, command.first)
+        if isinstance(command, PrepareFile) and command.first not in commit.files:
+            commit.files = (*commit.files, command.first)
+    try:
+        await _logged(leader, replace(command, term=leader.term) if hasattr(command, "term") else command, holder)
+    except StorageError:
+        if isinstance(command, Ingest):
+            holder.linked = ()
+        raise
+    if isinstance(command, Piece):  # only the load waits for compactions, not the shard's other writers
+        await asyncio.sleep(len(command.data) / rate_at(leader.replica.statistics().get("level0_files", 0)))
+    return DONE

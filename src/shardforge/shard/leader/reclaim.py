@@ -1,0 +1,151 @@
+"""Rule R6: a new leader asks every process for its locks. One that does not answer in time loses those in this shard.
+
+A missed roll call is written into the shard's ledger, or the next leader would give a lost lock back.
+Those who have answered are not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from typing import Final
+
+import msgspec
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import INFINITY, META_SHARD, NodeId, Timestamp, TxnId
+from shardforge.scheduler.yielding import ROWS, preemptible, yield_now
+from shardforge.shard.calls import Method
+from shardforge.shard.command import Miss, Outcome
+from shardforge.shard.leader.bulk_loads import back_to_streaming
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.leader.messages import Location, MovedError
+from shardforge.shard.leader.recovery import recover_marks
+from shardforge.storage.damage import DamageError
+
+ANSWER_SECONDS: Final = 1.0
+FORMER_LEADER_SECONDS: Final = 0.2
+"""The time of a process that has just lost this shard by its silence, and is silent still."""
+AGAIN_SECONDS: Final = 0.02
+AGAIN_SECONDS_MAX: Final = 1.0
+
+log = logging.getLogger("shardforge.shard")
+
+
+class Claim(msgspec.Struct, frozen=True, array_like=True):
+    """A living transaction's share in a shard, or a part of it."""
+
+    txn: TxnId
+    roll: Timestamp
+    streaming: bool
+    """Whether it has not begun to commit, so that its intents need no marks."""
+    locks: Sequence[tuple[bytes, LockStrength, int]]
+    """The key, the strength and the version of each."""
+
+
+ROLL_CALL: Final = Method("shard.roll_call", tuple[int, Location, int], tuple[list[Claim], bool], ANSWER_SECONDS)
+"""Asks the process of a start number for a page of its claims, and whether more follow."""
+LIVING: Final = Method("shard.living", list[TxnId], list[TxnId], ANSWER_SECONDS)
+"""Asks a process which of these transactions have not ended."""
+
+
+async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
+    """Find the shard's intents, draw the tenure, call the roll, and open. `former`: the node that led before."""
+    leaders, pause = leader.leaders, AGAIN_SECONDS
+    while not leader.tenure:
+        try:
+            await _take_office(leader, first=pause == AGAIN_SECONDS)
+        except DatabaseError as error:
+            log.debug("shard %d is not served yet: %s", leader.replica.id, error)
+            if isinstance(error, DamageError):
+                leaders.host.resign_where_damaged()
+            await leaders.clock.sleep(pause)
+            pause = min(2 * pause, AGAIN_SECONDS_MAX)
+    leaders.access.learn(leader.location, leader)
+    # A process that joins from now on has no lock of an earlier leader: these grant none without their lease.
+    members = leader.oracle.members
+    asked = {start: leader.tasks.spawn(_claims_of(leader, start, node)) for start, node in members.items()}
+    if asked:
+        await asyncio.wait(asked.values(), timeout=FORMER_LEADER_SECONDS)
+        for start, task in asked.items():
+            if members[start] == former and not leader.replica.followers().get(members[start], 1):
+                task.cancel()
+        await asyncio.wait(asked.values())
+    missed = [start for start, task in asked.items() if task.cancelled() or task.exception()]
+    if missed:
+        await count_missed(leader, missed, leader.tenure)
+    for start, task in asked.items():
+        for claim in () if start in missed else task.result():
+            await _accept(leader, claim)
+    leader.roll, leader.open = leader.tenure, True
+    leader.changed.send()
+
+
+async def _take_office(leader: Leader, *, first: bool) -> None:
+    replica = leader.replica
+    # Whatever an earlier tenure of this replica has proposed comes before this entry.
+    if await leader.ordered(Miss(Timestamp(0), (), ())) is not Outcome.APPLIED:
+        raise MovedError
+    if replica.id == META_SHARD:
+        leader.leaders.authority.begin(replica)
+    with _awaited(leader) if first else nullcontext():  # nobody waits for a leader that fails again and again
+        await preemptible(recover_marks(leader, leader.leaders.blocking))
+    tenure = await leader.oracle.reach(INFINITY)  # the shard may hold the rows of a reserved timestamp
+    while not leader.lease.held():  # so the next leader draws a later one
+        await leader.leaders.host.heard()
+    leader.tenure, replica.prepared = tenure, leader.prepared
+
+
+@contextmanager
+def _awaited(leader: Leader) -> Iterator[None]:
+    """Keep the shard's callers from giving up. Finding the intents of a large transaction may take long."""
+    recovering, location = leader.leaders.access.recovering, leader.location
+    recovering.append(location)
+    try:
+        yield
+    finally:
+        recovering.remove(location)
+
+
+async def _claims_of(leader: Leader, start: int, node: NodeId) -> list[Claim]:
+    claims: list[Claim] = []
+    page, more = 0, True
+    while more:
+        some, more = await leader.leaders.calls.to(node, ROLL_CALL, (start, leader.location, page))
+        claims += some
+        page += 1
+        await yield_now()
+    return claims
+
+
+async def _accept(leader: Leader, claim: Claim) -> None:
+    if not leader.stands(claim.txn, claim.roll):
+        # A merged shard has the missed roll calls of both halves, so one of them may cost a lock of the other half.
+        leader.leaders.locks_lost += bool(leader.descriptor.absorbed)
+        return
+    if leader.late.get(claim.txn):
+        return
+    holder = leader.holder(claim.txn)
+    for key, strength, version in claim.locks:
+        # Two may claim one row: a transaction that has committed, and does not know it yet, and its successor.
+        leader.locks.impose(key, claim.txn, strength)
+        holder.locks[key] = version
+    commit = leader.pending.commits.get(claim.txn)
+    if claim.streaming and commit is not None:
+        await back_to_streaming(leader, holder, commit)
+    if len(claim.locks) > ROWS:
+        await yield_now()
+
+
+async def count_missed(leader: Leader, starts: Sequence[int], roll: Timestamp) -> None:
+    """Write down that processes have lost the locks that they got before a timestamp."""
+    members = leader.oracle.members
+    log.info("shard %d: nodes %s miss the roll call", leader.replica.id, [members.get(start) for start in starts])
+    dead = [start for start in leader.replica.ledger.missed if start not in members]
+    try:
+        await leader.log(Miss(roll, starts, dead))
+    finally:  # the next leader may apply the entry
+        leader.leaders.locks_lost += len(starts)

@@ -1,0 +1,376 @@
+"""Subqueries in expressions: a column with the subquery's value for each row.
+
+A subquery that takes nothing from outside is run once a statement, another one once for each different set of
+values that it takes (remembered up to a bound), or each time if it has side effects. ANY and ALL over equalities of
+keys are looked up in a set.
+
+`Apply` runs the subquery for a whole batch of rows. `LazyApply` runs none: it gives each row a *ticket*, the values
+that the subquery takes, and the subquery runs when an expression hands that ticket in. A ticket is plain data, so it
+may go through sorts, joins and files with its row.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Container, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from itertools import chain
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.hashtables import key_set
+from shardforge.scheduler.yielding import ROWS, each, parts, wait_here, yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
+from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression, layout_of
+from shardforge.sql.execute.expressions.calls import implementation_of
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.scans import Correlated
+from shardforge.sql.execute.read_ahead import ReadAhead
+from shardforge.sql.execute.rows import row_function
+from shardforge.sql.plan import nodes
+from shardforge.sql.plan.comparisons import without_relabel
+from shardforge.sql.types.registry import is_array
+from shardforge.sql.types.values import Array
+
+REMEMBERED_MAX = 10_000
+_UNKNOWN = object()
+
+
+@dataclass(frozen=True, slots=True)
+class Collected:
+    """The rows that a subquery's test is applied to; `members` is set when the test is membership."""
+
+    rows: list[Row]
+    members: Container[Any] | None = None
+    with_nulls: Sequence[Row] = ()
+    """The different rows that have a NULL: they equal nothing, but may leave the answer unknown."""
+
+
+class _Subquery:
+    """A subquery and its test, for rows with these columns."""
+
+    def __init__(self, node: nodes.Apply, inner: Operator, columns: tuple[ColumnId, ...]) -> None:
+        layout = layout_of(columns)
+        self._inner = inner
+        self._kind = node.kind
+        self._nested = is_array(node.element_type) if node.element_type else False
+        self._given = [(column, layout[column]) for column in node.outer if column in layout]
+        self._enclosing = [column for column in node.outer if column not in layout]
+        self.correlated = Correlated(inner, self._given)
+        self._test: Function | None = None
+        self._probe: Function | None = None
+        if node.test is not None:
+            self._test = compile_expression(node.test, layout_of(columns + inner.columns))
+            self._prepare_probe(node.test, layout, inner)
+
+    def _prepare_probe(self, test: Expression, layout: Layout, inner: Operator) -> None:
+        wanted, junction = (operator.eq, "and") if self._kind == "any" else (operator.ne, "or")
+        pairs = test.args if isinstance(test, tree.BoolOp) and test.op == junction else (test,)
+        if len(pairs) != len(inner.columns):
+            return
+        probed = []
+        for pair, column in zip(pairs, inner.columns, strict=True):
+            if not isinstance(pair, tree.Call) or len(pair.args) != 2:
+                return
+            left, right = pair.args[0], without_relabel(pair.args[1])
+            if (
+                not (isinstance(right, tree.ColumnRef) and right.column == column)
+                or not walk.references(left).isdisjoint(inner.columns)
+                or implementation_of(pair.proc, (left.type, pair.args[1].type), pair.type).call is not wanted
+            ):
+                return
+            probed.append(left)
+        self._probe = row_function(probed, layout)
+
+    def identity(self, row: Row, run: Run) -> tuple[Any, ...]:
+        """The values that the subquery takes from outside, by which its result is remembered."""
+        key = [_exactly(row[offset]) for _, offset in self._given]
+        for column in self._enclosing:
+            key.append(_exactly(run.outer[column]))  # noqa: PERF401 - there are hardly ever any
+        return tuple(key)
+
+    async def result(self, run: Run) -> Any:
+        """The subquery's value for the current outer row, or for ANY and ALL what that is found from."""
+        yield_point()
+        kind = self._kind
+        if kind == "exists":
+            return bool(await self._first_rows(1, run))
+        if kind in ("scalar", "row"):
+            found = await self._first_rows(2, run)
+            if len(found) > 1:
+                raise QueryError("more than one row returned by a subquery used as an expression", "21000")
+            if not found:
+                return None
+            return found[0][0] if kind == "scalar" else Collected(found)
+        if kind == "array":
+            with Account(run) as account:
+                values = frozen(map(operator.itemgetter(0), await self._inner.all_rows(run, account)))
+            return _stacked(values) if self._nested else Array(values)
+        rows = await self._inner.all_rows(run)
+        if self._probe is None:
+            return Collected(rows)
+        return Collected(rows, key_set(rows), frozen(key_set(row for row in each(rows) if None in row)))
+
+    async def _first_rows(self, count: int, run: Run) -> list[Row]:
+        found: list[Row] = []
+        cursor = self._inner.open(run)
+        try:
+            while len(found) < count and (batch := await cursor.next(count - len(found))) is not None:
+                found += batch
+        finally:
+            cursor.close()
+        return found
+
+    def value(self, found: Any, row: Row, run: Run) -> Any:
+        """The new value of a row, from the subquery's result."""
+        if type(found) is not Collected:
+            return found
+        use_or = self._kind == "any"
+        if not found.rows:
+            return not use_or
+        rows: Sequence[Row] = found.rows
+        if found.members is not None and self._probe is not None:
+            key = self._probe(row, run)
+            if None not in key:
+                if key in found.members:
+                    return use_or
+                rows = found.with_nulls
+            return None if any(_may_equal(key, other) for other in each(rows)) else not use_or
+        assert self._test is not None, "ANY and ALL have a test"
+        return quantified(self._test, row, rows, run, use_or=use_or)
+
+
+class Apply(Operator):
+    """The source's rows with one value more."""
+
+    def __init__(self, node: nodes.Apply, source: Operator, inner: Operator, has_effects: bool) -> None:
+        super().__init__(node.columns)
+        self._source = source
+        self.once = not node.outer
+        self.has_effects = has_effects and not self.once
+        self.subquery = _Subquery(node, inner, source.columns)
+
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Applied(self, self._source.open(run), run)
+
+
+class _Applied(Cursor):
+    def __init__(self, apply: Apply, source: Cursor, run: Run) -> None:
+        self._apply = apply
+        self._source = source if apply.once else Rationed(source)
+        self._run = run
+        self._pace = Pace()
+        self._ahead = apply.subquery.correlated.read_ahead()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        apply, subquery, run = self._apply, self._apply.subquery, self._run
+        batch = await self._source.next(goal if run.stops or apply.once else self._pace.size(goal))
+        if batch is None:
+            return None
+        memory: dict[tuple[Any, ...], Any] = run.subqueries.setdefault(apply, {})
+        if apply.once:
+            if not memory:
+                memory[()] = await subquery.result(run)
+            once = memory[()]
+            return [(*row, subquery.value(once, row, run)) for part in parts(batch) for row in part]
+        keys = [subquery.identity(row, run) for row in batch]
+        fresh: dict[tuple[Any, ...], Any] = {}  # for the results that there is no room to remember
+        unknown: list[Row] = []
+        for key, row in zip(keys, batch, strict=True):
+            if key not in memory and key not in fresh:
+                fresh[key] = _UNKNOWN
+                unknown.append(row)
+        out: list[Row] = []
+        done = 0
+        for key, row in zip(keys, batch, strict=True):
+            found = memory.get(key, _UNKNOWN)
+            if found is _UNKNOWN:
+                found = fresh[key]
+            if found is _UNKNOWN:
+                if self._ahead is not None:
+                    await self._ahead.prepare(unknown, done, run)
+                done += 1
+                subquery.correlated.enter(row, run)
+                found = await subquery.result(run)
+                (memory if len(memory) < REMEMBERED_MAX else fresh)[key] = found
+            elif len(out) % ROWS == ROWS - 1:
+                yield_point()
+            out.append((*row, subquery.value(found, row, run)))
+        return out
+
+    def close(self) -> None:
+        self._source.close()
+
+
+class LazyApply(Operator):
+    """The source's rows, each with a ticket for the `_Desk` in `run.subqueries[column]`."""
+
+    def __init__(self, node: nodes.Apply, source: Operator, inner: Operator, has_effects: bool) -> None:
+        super().__init__(node.columns)
+        self._source = source
+        self.has_effects = has_effects
+        self.outer = node.outer
+        self.pure = node.pure
+        self.per_row = any(column in source.layout for column in node.outer)
+        """Whether the subquery takes anything from the source's rows. Else it runs once for each execution at most."""
+        tested = sorted(walk.references(node.test).difference(node.outer, inner.columns))
+        taken = (*node.outer, *tested)
+        self.ticket = row_function([tree.ColumnRef(column, 0) for column in taken], source.layout)
+        self.reached = None if node.reached is None else compile_condition(node.reached, source.layout)
+        self.subquery = _Subquery(node, inner, taken)
+
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        desk: _Desk | None = run.subqueries.get(self)
+        if desk is None:
+            desk = run.subqueries[self] = _Desk(self)
+        elif self.outer and not self.pure:
+            desk.results.clear()
+        run.subqueries[self.columns[-1]] = desk
+        return _Ticketed(self, desk, self._source.open(run), run)
+
+
+class _Ticketed(Cursor):
+    def __init__(self, apply: LazyApply, desk: _Desk, source: Cursor, run: Run) -> None:
+        self._apply = apply
+        self._desk = desk
+        self._source = Rationed(source) if apply.per_row else apply.as_needed(source, run)
+        self._run = run
+        self._pace = Pace()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        apply, run = self._apply, self._run
+        batch = await self._source.next(goal if run.stops or not apply.per_row else self._pace.size(goal))
+        if batch is None:
+            return None
+        ticket = apply.ticket
+        rows: list[Row] = [(*row, ticket(row, run)) for part in parts(batch) for row in part]
+        self._desk.expect(rows)
+        return rows
+
+    def close(self) -> None:
+        self._source.close()
+
+
+class _Desk:
+    """Runs a subquery for the tickets that are handed in, and reads ahead for those that will probably follow."""
+
+    def __init__(self, apply: LazyApply) -> None:
+        self._apply = apply
+        self._subquery = apply.subquery
+        self._remembers = apply.pure or not apply.per_row
+        self.results: dict[tuple[Any, ...], Any] = {}
+        self._last: Row | None = None
+        self._last_value: Any = None
+        self._ahead: ReadAhead | None = apply.subquery.correlated.read_ahead() if apply.per_row else None
+        self._batch: list[Row] = []
+        self._coming: list[Row] = []
+        self._places: dict[int, int] = {}
+        """By its id(), the place of each ticket among those that are coming."""
+        self._turn = 0
+
+    def expect(self, batch: list[Row]) -> None:
+        """The tickets at the ends of these rows are the next ones."""
+        self._batch = batch
+
+    def value(self, ticket: Row, run: Run, shared: bool) -> Any:
+        """The subquery's value for a ticket. See `LazyColumn.shared`."""
+        if ticket is not self._last or not (shared or self._remembers):
+            subquery = self._subquery
+            key = subquery.identity(ticket, run)
+            found = self.results.get(key, _UNKNOWN)
+            if found is _UNKNOWN:
+                found = wait_here(self._result(ticket, run))
+                if self._remembers and len(self.results) < REMEMBERED_MAX:
+                    self.results[key] = found
+            self._last_value = subquery.value(found, ticket, run)
+            self._last = ticket
+        return self._last_value
+
+    async def _result(self, ticket: Row, run: Run) -> Any:
+        outer = run.outer
+        # A lateral join below may be amid one of its rows, and needs the same columns again.
+        before = {column: outer[column] for column in self._apply.outer if column in outer}
+        try:
+            run.ahead = None
+            if self._ahead is not None and (place := self._place(ticket, run)) is not None:
+                await self._ahead.prepare(self._coming, place, run)
+            self._subquery.correlated.enter(ticket, run)
+            return await self._subquery.result(run)
+        finally:
+            outer.update(before)
+
+    def _place(self, ticket: Row, run: Run) -> int | None:
+        """The place of a ticket among those that are coming. None: it comes out of turn, as behind a sort."""
+        if self._batch:
+            self._sort_out(run)
+        place = self._places.get(id(ticket), -1)
+        if place < self._turn:
+            return None
+        self._turn = place + 1
+        return place
+
+    def _sort_out(self, run: Run) -> None:
+        """Find the tickets of the last batch for which the subquery may have to run."""
+        coming: dict[Any, Row] = {}
+        for row in each(self._batch):
+            ticket: Row = row[-1]
+            key = self._subquery.identity(ticket, run)
+            if key not in self.results and self._is_reached(row, run):
+                coming.setdefault(key if self._remembers else id(ticket), ticket)
+        self._batch, self._coming, self._turn = [], list(coming.values()), 0
+        self._places = {id(ticket): place for place, ticket in enumerate(self._coming)}
+
+    def _is_reached(self, row: Row, run: Run) -> bool:
+        reached = self._apply.reached
+        try:
+            return reached is None or bool(reached(row, run))
+        except QueryError:  # the expression raises it, if it gets so far
+            return False
+
+
+def _may_equal(one: Row, other: Row) -> bool:
+    """Whether no two values tell the rows apart."""
+    return all(ours is None or theirs is None or ours == theirs for ours, theirs in zip(one, other, strict=True))
+
+
+def _exactly(value: Any) -> Any:
+    """A key that tells 1.0 from 1.00: equal numerics may still give different results."""
+    return value.as_tuple() if type(value) is Decimal else value
+
+
+def quantified(test: Function, row: Row, rows: Sequence[Row], ctx: Any, *, use_or: bool) -> bool | None:
+    """Whether the test holds for some row, or for every one, in three-valued logic."""
+    result: bool | None = not use_or
+    for inner in rows:
+        yield_point()
+        value: bool | None = test(row + inner, ctx)
+        if value is None:
+            result = None
+        elif value is use_or:
+            return use_or
+    return result
+
+
+def _stacked(arrays: Sequence[Array | None]) -> Array:
+    """Arrays of a subquery as one array with a dimension more."""
+    present = frozen(array for array in arrays if array is not None and array.dims)
+    if len(present) != len(arrays):
+        raise QueryError("cannot accumulate null arrays", "22004")
+    if not present:
+        return Array(())
+    first = present[0]
+    if any(array.dims != first.dims for array in present):
+        raise QueryError("cannot accumulate arrays of different dimensionality", "2202E")
+    elements = chain.from_iterable(map(operator.attrgetter("elements"), present))
+    return Array(elements, (len(present), *first.dims), (1, *first.lower))

@@ -1,0 +1,154 @@
+"""Scans of catalog tables, which find or make as few rows as the conditions and joins need."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.catalog.narrowing import FINDERS, KEYS, relations_with
+from shardforge.sql.catalog.relations import VirtualContext, Wanted
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import Cursor, Staged, chunks
+from shardforge.sql.execute.dml.rowwriter import picker
+from shardforge.sql.execute.expressions import Function, compile_expression
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.row_reader import TABLE_OID
+from shardforge.sql.plan.comparisons import EQUAL, as_comparison, strategy_of, without_relabel
+from shardforge.sql.plan.lazy import may_run_early
+from shardforge.sql.plan.nodes import VirtualTableScan
+from shardforge.sql.types import oids
+from shardforge.sql.types.values import Array
+
+_WHOLE_NAME: Final = re.compile(r"\^\((\w+)\)\$", re.ASCII)
+"""psql's pattern for a name without wildcards."""
+_LAST_ROWS: Final = "last rows"
+_SEARCHED: Final = frozenset({oids.OID, oids.NAME, oids.CHAR})
+"""The types of columns by which kept rows are found. Their values are equal in SQL when they are in Python."""
+_PATTERNS: Final = ("nameregexeq", "textregexeq")
+_UNEQUAL: Final = "oidne"
+
+
+class VirtualScan(Operator):
+    """Rows of a catalog table."""
+
+    def __init__(self, node: VirtualTableScan) -> None:
+        super().__init__(node.columns)
+        self._table = table = node.table
+        self._pick = picker([len(table.columns) if p == TABLE_OID else p for p in node.positions])
+        finders = FINDERS.get(f"{table.schema}.{table.name}", {})
+        known = [(column, place) for column, place in zip(node.columns, node.positions, strict=True) if place >= 0]
+        self._finders = {p: finders[table.columns[p].name] for _, p in known if table.columns[p].name in finders}
+        self._places = {
+            column: place
+            for column, place in known
+            if place in self._finders or (table.find is not None and table.columns[place].type_oid in _SEARCHED)
+        }
+        self._keys = {c for c, p in self._places.items() if p in self._finders or table.columns[p].name in KEYS}
+        self._given: list[tuple[ColumnId, Function, str]] = [
+            (column, compile_expression(value, {}), test)
+            for column, value, test in self._conditions(node.asked)
+            if may_run_early(value)
+        ]
+        self.selective = any(column in self._keys and test != _UNEQUAL for column, _, test in self._given)
+
+    def _conditions(self, condition: Expression | None) -> Iterator[tuple[ColumnId, Expression, str]]:
+        """Columns to search by, each with a value, an array or a pattern, and the name of the comparing function."""
+        own = set(self.columns)
+        for part in walk.conjuncts(condition):
+            comparison = as_comparison(part)
+            pairs: list[tuple[Expression, Expression]] = []
+            test = part.name if isinstance(part, tree.Call) else ""
+            if comparison is not None and comparison.strategy == EQUAL:
+                pairs = [comparison[1:], comparison.flipped()[1:]]
+            elif isinstance(part, tree.ScalarArrayOp) and part.use_or and strategy_of(part.proc) == EQUAL:
+                pairs = [(part.left, part.array)]
+            elif isinstance(part, tree.Call) and test in (*_PATTERNS, _UNEQUAL):
+                pairs = [(part.args[0], part.args[1])]
+            for side, value in pairs:
+                column = without_relabel(side)
+                known = not walk.references(value) & own and not walk.is_volatile(value)
+                if isinstance(column, tree.ColumnRef) and column.column in self._places and known:
+                    yield column.column, value, test
+                    break
+
+    def narrows(self, column: ColumnId) -> bool:
+        return column in self._keys
+
+    def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
+        run.memo.setdefault(self, {})[column] = None if values is None else frozenset(values)
+
+    def open(self, run: Run) -> Cursor:
+        return _CatalogRows(self, run)
+
+    def rows(self, run: Run) -> list[Row]:
+        """The rows of an execution that begins now."""
+        context, wanted = run.exec.virtual_context(), self._wanted(run)
+        relations = self._relations(context, wanted)
+        if self._table.find is None:
+            wanted = [] if relations is None else [one for one in wanted if not one.negated]
+        # A subquery may ask again for each outer row. Views, such as pg_locks, can change within a statement.
+        asked = (wanted, context.snapshot.version) if wanted else None
+        last: tuple[object, list[Row]] | None = run.memo.get((self, _LAST_ROWS))
+        if last is not None and last[0] == asked:
+            return last[1]
+        pick, suffix = self._pick, (self._table.id,)
+        rows: list[Row] = Pile()
+        for row in self._found(context, relations, wanted):
+            rows.append(tuple(pick((*row, *suffix))))
+            yield_point()
+        if self._table.kind == "r":
+            run.memo[self, _LAST_ROWS] = asked, rows
+        return rows
+
+    def _wanted(self, run: Run) -> list[Wanted]:
+        """What the scan's own conditions and the joins above it ask for."""
+        wanted = []
+        for column, function, test in self._given:
+            try:
+                value = function((), run)
+            except QueryError:  # another condition may rule its row out
+                continue
+            if test in _PATTERNS:
+                name = _WHOLE_NAME.fullmatch(value or "")
+                if name is None:
+                    continue
+                value = name[1]
+            values = frozenset(value.elements if isinstance(value, Array) else (value,))
+            wanted.append(Wanted(self._places[column], values, test == _UNEQUAL))
+        joined = run.memo.get(self, {})
+        return wanted + [Wanted(self._places[column], some) for column, some in joined.items() if some is not None]
+
+    def _relations(self, context: VirtualContext, wanted: list[Wanted]) -> set[int] | None:
+        """The relations that there can be rows for; None: it may be any."""
+        found: set[int] | None = None
+        for place, values, negated in wanted:
+            if place in self._finders and not negated:
+                some = relations_with(context.snapshot, self._finders[place], values)
+                if some is not None:
+                    found = some if found is None else found & some
+        return found
+
+    def _found(self, context: VirtualContext, relations: set[int] | None, wanted: list[Wanted]) -> Iterable[Row]:
+        table = self._table
+        if table.find is not None:
+            return table.find(context, relations, wanted)
+        if relations is not None:
+            context = context.only(relations, table.columns[wanted[-1].place].name, wanted[-1].values)
+        return table.rows(context)
+
+
+class _CatalogRows(Staged):
+    def __init__(self, scan: VirtualScan, run: Run) -> None:
+        super().__init__()
+        self._scan = scan
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        self.ended = True
+        return chunks(self._scan.rows(self._run))

@@ -1,0 +1,268 @@
+"""WITH: queries whose rows are kept for the rest of the statement, recursive ones, and changes among them.
+
+Each gives its rows as they are needed. A change runs whole when its first row is needed, or else when the rest of the
+statement is done. Its writes are hidden from the statement's reads (`WriteBuffer.hide`): every part of a statement sees
+the same snapshot.
+Source: PostgreSQL 15, src/backend/executor/execMain.c (ExecPostprocessPlan).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping, Sequence
+from contextlib import ExitStack
+from typing import Any, Final, NamedTuple, TypeVar
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
+from shardforge.sql.execute.dml.rowwriter import picker
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.rows import row_key_function
+from shardforge.sql.execute.spilling.row_files import KeptRows
+
+T = TypeVar("T")
+
+_CHANGES: Final = "changes in WITH"
+"""In `Run.memo`: the names of these, and the queries beside them, which last to the statement's end."""
+
+
+class CteOperator(NamedTuple):
+    """One WITH query, compiled. `step` is the recursive part."""
+
+    name: int
+    plan: Operator
+    step: Operator | None
+    union_all: bool
+    types: Sequence[int]
+    modifies: bool
+
+
+class With(Operator):
+    """The body, with its CTEs announced."""
+
+    def __init__(self, body: Operator, ctes: Sequence[CteOperator], inner: Sequence[Operator]) -> None:
+        super().__init__(body.columns)
+        self._body = body
+        self._ctes = ctes
+        self._changes = [cte.name for cte in ctes if cte.modifies]
+        self._inner = inner
+        """All operators below."""
+
+    def open(self, run: Run) -> Cursor:
+        return _Announced(self, run)
+
+    def announce(self, run: Run, own: ExitStack) -> Cursor:
+        """Announce the CTEs, and open the body. `own` closes those that end with the body."""
+        kept = own
+        if self._changes or (_CHANGES in run.memo and not run.outer):  # RETURNING may read the outermost ones
+            changes, kept = run.memo[_CHANGES]
+            changes += self._changes
+        for cte in self._ctes:
+            rows = run.memo[cte.name] = CteRows(cte, run)
+            kept.callback(rows.close)
+            run.ctes.pop(cte.name, None)
+        for operator in self._inner:  # what they remember is of the CTEs as they were for another outer row
+            run.memo.pop(operator, None)
+            run.subqueries.pop(operator, None)
+        return self._body.open(run)
+
+
+class _Announced(Cursor):
+    def __init__(self, operator: With, run: Run) -> None:
+        self._operator = operator
+        self._run = run
+        self._own = ExitStack()
+        self._body: Cursor | None = None
+
+    async def next(self, goal: int) -> list[Row] | None:
+        if self._body is None:
+            self._body = self._operator.announce(self._run, self._own)
+        return await self._body.next(goal)
+
+    def close(self) -> None:
+        if self._body is not None:
+            self._body.close()
+        self._own.close()
+
+
+class CteRows:
+    """The rows of one WITH query in one execution: computed once, as far as somebody reads them."""
+
+    def __init__(self, cte: CteOperator, run: Run) -> None:
+        self._run = run
+        self._memo = run.memo
+        self._account = Account(run)
+        self.kept = KeptRows(self._account)
+        self._source: Cursor | None = cte.plan.open(run) if cte.step is None else _Recursion(cte, cte.step, run)
+        self._failure: QueryError | None = None
+
+    async def more(self, goal: int) -> list[Row] | None:
+        """The next batch, which is kept from now on; None once all are."""
+        if self._failure is not None:  # a subquery whose value was not needed has met it
+            raise self._failure
+        if self._source is None:
+            return None
+        try:
+            batch = await _next(self._source, goal, self._run, self._memo)
+        except QueryError as error:
+            self._failure = error
+            raise
+        if batch is None:
+            self._source.close()
+            self._source = None
+        else:
+            self.kept.add(batch)
+        return batch
+
+    async def all(self) -> Iterable[list[Row]]:
+        """All batches."""
+        while await self.more(ALL_ROWS) is not None:
+            yield_point()
+        return self.kept
+
+    def close(self) -> None:
+        """Give back what the query and its rows hold."""
+        if self._source is not None:
+            self._source.close()
+        self._account.close()
+
+
+async def _next(source: Cursor, goal: int, run: Run, memo: dict[Any, Any]) -> list[Row] | None:
+    """The next batch of a query that has this memo, whichever its reader has."""
+    outside, run.memo = run.memo, memo
+    try:
+        return await source.next(goal)
+    finally:
+        run.memo = outside
+
+
+async def with_changes(work: Callable[[Run], Awaitable[T]], run: Run) -> T:
+    """Run a statement, and then those changes in its WITH whose rows nobody has asked for, the last one first."""
+    changes: list[int] = []
+    with ExitStack() as queries:
+        run.memo[_CHANGES] = changes, queries
+        result = await work(run)
+        for name in reversed(changes):
+            await rows_of(run, name)
+    return result
+
+
+async def rows_of(run: Run, name: int) -> Iterable[list[Row]]:
+    """All rows of a WITH query."""
+    rows: CteRows = run.memo[name]
+    return await rows.all()
+
+
+class _Recursion(Cursor):
+    """The base, then the step over the rows that were new, until there are none."""
+
+    def __init__(self, cte: CteOperator, step: Operator, run: Run) -> None:
+        self._cte = cte
+        self._step = step
+        self._run = run
+        self._key_of = row_key_function(cte.types) or _itself
+        self._seen: MutableMapping[Row, None] = {}
+        self._accounts = [Account(run)]
+        """The accounts of the working table that is read, and of the one that is made."""
+        self._last: KeptRows | None = None
+        self._working = KeptRows(self._accounts[0])
+        self._source: Cursor | None = None
+        self._memo: dict[Any, Any] = {}
+
+    async def next(self, goal: int) -> list[Row] | None:
+        run, name = self._run, self._cte.name
+        while True:
+            if self._source is None:
+                self._memo = dict(run.memo)  # what inner queries remember is of this working table
+                self._source = (self._cte.plan if self._last is None else self._step).open(run)
+            if self._last is not None:
+                run.ctes[name] = self._last
+            try:
+                batch = await _next(self._source, goal, run, self._memo)
+            finally:
+                run.ctes.pop(name, None)
+            if batch is not None:
+                if new := self._fresh(batch):
+                    self._working.add(new)
+                    return new
+                continue
+            self._source.close()
+            self._source = None
+            if len(self._accounts) > 1:
+                self._accounts.pop(0).close()
+            if not self._working.count:
+                return None
+            yield_point()
+            self._accounts.append(Account(run))
+            self._last, self._working = self._working, KeptRows(self._accounts[-1])
+
+    def _fresh(self, rows: list[Row]) -> list[Row]:
+        if self._cte.union_all:
+            return rows
+        new, seen = [], self._seen
+        for row in rows:
+            key = self._key_of(row)
+            if key not in seen:
+                seen[key] = None
+                new.append(row)
+        self._seen = roomy(seen)
+        return new
+
+    def close(self) -> None:
+        if self._source is not None:
+            self._source.close()
+        for account in self._accounts:
+            account.close()
+
+
+def _itself(row: Row) -> Row:
+    return row
+
+
+class CteScan(Operator):
+    """Rows of a CTE."""
+
+    def __init__(self, columns: tuple[ColumnId, ...], name: int, positions: Sequence[int]) -> None:
+        super().__init__(columns)
+        self._name = name
+        self._pick = picker(positions)
+
+    def open(self, run: Run) -> Cursor:
+        return _CteReader(self._name, self._pick, run)
+
+
+class _CteReader(Staged):
+    """One reader of a WITH query. If it falls behind another reader, it has all rows computed."""
+
+    def __init__(self, name: int, pick: Callable[[Row], Sequence[Any]], run: Run) -> None:
+        super().__init__()
+        self._name = name
+        self._pick = pick
+        self._run = run
+        self._rows: CteRows | None = None
+        self._taken = 0
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        rows = self._rows
+        if rows is None:
+            given = self._run.ctes.get(self._name)
+            if given is not None:
+                self.ended = True
+                return self._picked(given, 0)
+            rows = self._rows = self._run.memo[self._name]
+        if self._taken < rows.kept.count:
+            self.ended = True
+            return self._picked(await rows.all(), self._taken)
+        batch = await rows.more(goal)
+        self.ended = batch is None
+        self._taken = rows.kept.count
+        return self._picked([batch or []], 0)
+
+    def _picked(self, batches: Iterable[list[Row]], skip: int) -> Iterator[list[Row]]:
+        pick = self._pick
+        for batch in batches:
+            yield [tuple(pick(row)) for row in batch[skip:]]
+            skip = max(skip - len(batch), 0)

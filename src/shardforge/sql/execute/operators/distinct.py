@@ -1,0 +1,268 @@
+"""DISTINCT, UNION, INTERSECT and EXCEPT, by hashing.
+
+Beyond the memory that there is, rows are divided by their keys on disk, and each part is done by itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
+from operator import itemgetter
+from typing import Any
+
+from shardforge.scheduler.chunks import frozen
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.execute.context import Account, Row, Run, size_of
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, one_batch
+from shardforge.sql.execute.operators.basic import Appended, Operator
+from shardforge.sql.execute.ordering import sort_by_first
+from shardforge.sql.execute.rows import key_function, row_key_function
+from shardforge.sql.execute.spilling.merge_sort import MergeSort
+from shardforge.sql.execute.spilling.row_files import Parts
+
+_NUMBER = itemgetter(0)
+
+
+Keys = Callable[[list[Row]], Sequence[Any]]
+"""Rows to what they are compared by."""
+
+
+class _FirstRows:
+    """Finds the first row of each key. While there is room for keys, it is known at once; other rows wait on disk."""
+
+    def __init__(self, run: Run, account: Account, keys: Keys, level: int = 0) -> None:
+        self._run = run
+        self._account = account
+        self._keys = keys
+        self._seen: MutableMapping[Any, None] = {}
+        self._later: Parts | None = None
+        self._level = level
+
+    def of(self, rows: list[Any]) -> list[Any]:
+        """The rows that are known to be first."""
+        seen, keys = self._seen, self._keys(rows)
+        fresh: list[Any] = []
+        if self._later is not None:
+            new = [(key, row) for key, row in zip(keys, rows, strict=True) if key not in seen]
+            self._later.add([key for key, _ in new], [row for _, row in new])
+            return fresh
+        for key, row in zip(keys, rows, strict=True):
+            if key not in seen:
+                seen[key] = None
+                fresh.append(row)
+        self._seen = roomy(seen)
+        if not self._account.keep(fresh):
+            self._later = Parts(self._account.file(), self._level)
+        return fresh
+
+    def others(self) -> Iterator[list[Any]]:
+        """The others, part by part."""
+        if self._later is None:
+            return
+        self._seen = {}
+        self._account.release()
+        for part in self._later:
+            with Account(self._run) as account:
+                inner = _FirstRows(self._run, account, self._keys, self._level + 1)
+                for rows in part:
+                    yield inner.of(rows)
+                yield from inner.others()
+
+
+class Distinct(Operator):
+    """The first row of each key: of `on`, in the order in which they come, or of all columns."""
+
+    def __init__(self, source: Operator, on: Sequence[Expression], types: Sequence[int]) -> None:
+        super().__init__(source.columns)
+        self._source = source
+        self._on = key_function(on, source.layout) if on else None
+        self._whole = _whole_keys(types)
+
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        source = self._source.open(run)
+        return _Firsts(source, self._whole, run) if self._on is None else _FirstsInOrder(source, self._on, run)
+
+
+class _Firsts(Staged):
+    """The first row of each key among the rows of a cursor."""
+
+    def __init__(self, source: Cursor, keys: Keys, run: Run) -> None:
+        super().__init__()
+        self._source = self.hold(source)
+        self._firsts = _FirstRows(run, self.hold(Account(run)), keys)
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        batch = await self._source.next(goal)
+        if batch is not None:
+            return one_batch(self._firsts.of(batch))
+        self._source.close()
+        self.ended = True
+        return self._firsts.others()
+
+
+class _FirstsInOrder(Staged):
+    """Rows carry their numbers, by which those that waited on disk are put in order again."""
+
+    def __init__(self, source: Cursor, on: Callable[[Row, Any], Any], run: Run) -> None:
+        super().__init__()
+        self._source = self.hold(source)
+        self._firsts = _FirstRows(run, self.hold(Account(run)), lambda pairs: [on(row, run) for _, row in pairs])
+        self._sorting = self.hold(Account(run))
+        self._number = 0
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        batch = await self._source.next(goal)
+        if batch is not None:
+            fresh = self._firsts.of(list(enumerate(batch, self._number)))
+            self._number += len(batch)
+            return one_batch([row for _, row in fresh])
+        self._source.close()
+        self.ended = True
+        return self._late()
+
+    def _late(self) -> Iterator[list[Row]]:
+        late = MergeSort(sort_by_first, _NUMBER, self._sorting.file)
+        for pairs in self._firsts.others():
+            late.rows.extend(pairs)
+            if not self._sorting.keep(pairs):
+                late.spill()
+                self._sorting.release()
+        for pairs in late.ordered():
+            yield [row for _, row in pairs]
+
+
+def _whole_keys(types: Sequence[int]) -> Keys:
+    whole = row_key_function(types)
+    return (lambda rows: rows) if whole is None else (lambda rows: list(map(whole, rows)))
+
+
+class SetOperation(Operator):
+    """UNION, INTERSECT and EXCEPT over whole rows; NULLs are equal here."""
+
+    def __init__(
+        self,
+        columns: tuple[ColumnId, ...],
+        op: str,
+        keep_all: bool,
+        left: Operator,
+        right: Operator,
+        types: Sequence[int],
+    ) -> None:
+        super().__init__(columns)
+        self._op = op
+        self._all = keep_all
+        self._left = left
+        self._right = right
+        self._keys = _whole_keys(types)
+
+    def open(self, run: Run) -> Cursor:
+        if self._op == "union":
+            return _Firsts(Appended((self._left, self._right), run), self._keys, run)
+        account = Account(run)
+        counted = _Counted(run, account, keep_all=self._all, intersect=self._op == "intersect")
+        return _Compared(self._left.open(run), self._right.open(run), self._keys, counted, account)
+
+
+class _Compared(Staged):
+    """A row of the left stays by how often it is on the right."""
+
+    def __init__(self, lefts: Cursor, rights: Cursor, keys: Keys, counted: _Counted, account: Account) -> None:
+        super().__init__()
+        self.hold(account)
+        self._lefts = self.hold(lefts)
+        self._rights: Cursor | None = self.hold(rights)
+        self._keys = keys
+        self._counted = counted
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        rights, self._rights = self._rights, None
+        if rights is not None:
+            while (some := await rights.next(ALL_ROWS)) is not None:
+                self._counted.count(self._keys(some))
+                yield_point()
+            rights.close()
+        batch = await self._lefts.next(goal)
+        if batch is not None:
+            return one_batch(self._counted.kept(self._keys(batch), batch))
+        self._lefts.close()
+        self.ended = True
+        return self._counted.others()
+
+
+class _Counted:
+    """The right side of INTERSECT or EXCEPT, and what it leaves of the left. Too many keys are divided on disk."""
+
+    def __init__(self, run: Run, account: Account, *, keep_all: bool, intersect: bool, level: int = 0) -> None:
+        self._run = run
+        self._account = account
+        self._all = keep_all
+        self._intersect = intersect
+        self._level = level
+        self._counts: MutableMapping[Any, int] = {}
+        self._seen: MutableMapping[Any, None] = {}
+        self._rights: Parts | None = None
+        self._lefts: Parts | None = None
+
+    def count(self, keys: Sequence[Any]) -> None:
+        """Take rows of the right."""
+        if self._rights is not None:
+            self._rights.add(keys, keys)
+            return
+        counts, before = self._counts, len(self._counts)
+        for key in keys:
+            counts[key] = counts.get(key, 0) + 1
+        self._counts = roomy(counts)
+        if keys:
+            self._account.keep_bytes((len(counts) - before) * size_of(keys[0]))
+            if self._account.is_full:
+                self._divide()
+
+    def _divide(self) -> None:
+        """From now on, rows go to disk."""
+        self._rights = Parts(self._account.file(), self._level)
+        self._lefts = Parts(self._account.file(), self._level)
+        keys = frozen(key for key, count in each(self._counts.items()) for _ in each(range(count if self._all else 1)))
+        self._rights.add(keys, keys)
+        self._counts = {}
+        self._account.release()
+
+    def kept(self, keys: Sequence[Any], rows: Sequence[Row]) -> list[Row]:
+        """Take rows of the left, behind all of the right: those that are known to stay."""
+        if self._lefts is not None:
+            self._lefts.add(keys, list(zip(keys, rows, strict=True)))
+            return []
+        found = [row for key, row in zip(keys, rows, strict=True) if self._stays(key)]
+        self._account.keep(() if self._all else found)  # their keys are remembered
+        self._seen = roomy(self._seen)
+        return found
+
+    def _stays(self, key: Any) -> bool:
+        if self._all:
+            found = self._counts.get(key, 0) > 0
+            if found:
+                self._counts[key] -= 1
+            return found is self._intersect
+        if key in self._seen or (key in self._counts) is not self._intersect:
+            return False
+        self._seen[key] = None
+        return True
+
+    def others(self) -> Iterator[list[Row]]:
+        """The others."""
+        if self._rights is None or self._lefts is None:
+            return
+        for rights, lefts in zip(self._rights, self._lefts, strict=True):
+            yield from self._of_part(rights, lefts)
+
+    def _of_part(self, rights: Iterable[list[Any]], lefts: Iterable[list[Any]]) -> Iterator[list[Row]]:
+        with Account(self._run) as account:
+            inner = _Counted(self._run, account, keep_all=self._all, intersect=self._intersect, level=self._level + 1)
+            for keys in rights:
+                inner.count(keys)
+            for pairs in lefts:
+                yield inner.kept([key for key, _ in pairs], [row for _, row in pairs])
+            yield from inner.others()

@@ -1,0 +1,246 @@
+"""Set-returning functions: in FROM, and in a select list."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice, repeat, zip_longest
+from typing import Any
+
+from shardforge.scheduler.yielding import WIDE_ROW, yield_point
+from shardforge.sql import pgdata
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.expressions.rows import output_fields
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.bind.tree.sqljson import JsonTable
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Pace, Staged
+from shardforge.sql.execute.expressions import Function, Layout, compile_expression
+from shardforge.sql.execute.expressions.calls import implementation_for
+from shardforge.sql.execute.expressions.sqljson import json_table
+from shardforge.sql.execute.listed_rows import listed_rows
+from shardforge.sql.execute.operators.basic import Operator, goal_of_left
+from shardforge.sql.functions.contrib.tablefunc import table_reader
+from shardforge.sql.functions.json.record import Column, check_columns, other_row, record_reader
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import is_row_type
+from shardforge.sql.types.values import Record
+
+SetFunction = Callable[[Any, Any], Iterable[Any]]
+
+
+def compile_set(call: tree.Call, layout: Layout) -> SetFunction:
+    """A set-returning function as a function from a row to its values; none when it is strict and gets a NULL."""
+    found = implementation_for(call)
+    arguments = [compile_expression(arg, layout) for arg in call.args]
+    function, strict, contextual = found.call, call.strict, found.needs_context
+
+    def values(row: Any, ctx: Any) -> Iterable[Any]:
+        given = [argument(row, ctx) for argument in arguments]
+        if strict and None in given:
+            return ()
+        result = function(ctx.eval, *given) if contextual else function(*given)
+        return () if result is None else result
+
+    return values
+
+
+class FunctionScan(Operator):
+    """Functions side by side, padded with NULLs; each has one or more columns."""
+
+    def __init__(
+        self,
+        columns: tuple[ColumnId, ...],
+        functions: Sequence[Expression],
+        widths: Sequence[int],
+        ordinality: bool,
+    ) -> None:
+        super().__init__(columns)
+        self._functions = [
+            _only_fields(_source(f)) if width == 1 and f.type != oids.RECORD and is_row_type(f.type) else _source(f)
+            for f, width in zip(functions, widths, strict=True)
+        ]
+        self._widths = widths
+        self.selective = True
+        self._ordinality = ordinality
+        narrow = len(widths) <= WIDE_ROW and max(widths, default=0) == min(widths, default=0) == 1
+        self._are_rows = not ordinality and (narrow or any(isinstance(f, tree.ListedRows) for f in functions))
+        """Whether the functions' values side by side are the rows, with nothing to spread out or to number."""
+
+    def open(self, run: Run) -> Cursor:
+        return _FunctionRows(self, run)
+
+    def computed(self, run: Run, goal: int) -> Iterator[list[Row]]:
+        """The batches of one execution, the first of which is as small as the goal."""
+        sources = [iter(function((), run)) for function in self._functions]
+        pace = Pace()
+        if self._are_rows:
+            whole = zip_longest(*sources) if max(self._widths) == 1 else sources[0]
+            while batch := list(islice(whole, pace.size(goal))):
+                yield batch
+            return
+        missing = object()
+        joined = zip_longest(*sources, fillvalue=missing)
+        number = 0
+        while items := list(islice(joined, pace.size(goal))):
+            rows: list[Row] = []
+            for item in items:
+                if number and len(item) > WIDE_ROW:
+                    yield_point()
+                number += 1
+                values: list[Any] = []
+                for value, width in zip(item, self._widths, strict=True):
+                    if value is missing or (value is None and width != 1):
+                        values.extend(repeat(None, width))
+                    elif width == 1:
+                        values.append(value)
+                    elif len(value) != width:
+                        raise other_row(f"Returned row contains {len(value)} attributes, but query expects {width}.")
+                    else:
+                        values.extend(value)
+                if self._ordinality:
+                    values.append(number)
+                rows.append(tuple(values))
+            yield rows
+
+
+class _FunctionRows(Staged):
+    def __init__(self, scan: FunctionScan, run: Run) -> None:
+        super().__init__()
+        self._scan = scan
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        self.ended = True
+        return self._scan.computed(self._run, goal)
+
+
+def _source(function: Expression) -> SetFunction:
+    if isinstance(function, tree.ListedRows):
+        return listed_rows(function)
+    if isinstance(function, JsonTable):
+        return json_table(function)
+    if isinstance(function, tree.Param) and function.type == oids.RECORD_ARRAY:
+        return _given_rows(function.index)
+    if isinstance(function, tree.Call) and function.columns:
+        return _record_source(function) if function.proc < FIRST_USER_OID else _declared_source(function)
+    if isinstance(function, tree.Call) and function.retset:
+        return compile_set(function, {})
+    compiled = compile_expression(function, {})
+    return lambda row, ctx: (compiled(row, ctx),)
+
+
+def _only_fields(source: SetFunction) -> SetFunction:
+    """Rows of a type with one column as that column's values."""
+    return lambda row, ctx: [None if value is None else value[0] for value in source(row, ctx)]
+
+
+def _given_rows(index: int) -> SetFunction:
+    """Rows that a routine holds: those of a transition table."""
+
+    def values(row: Any, ctx: Any) -> Iterable[Any]:
+        rows = ctx.params[index] or ()
+        return (one[0] for one in rows) if rows and len(rows[0]) == 1 else rows
+
+    return values
+
+
+def _record_source(call: tree.Call) -> SetFunction:
+    """A function returning record whose columns are declared where it is called."""
+    columns = [Column(*column) for column in call.columns]
+    read = table_reader(call.name, columns) or record_reader(call.name, columns)
+    arguments = [compile_expression(arg, {}) for arg in call.args]
+
+    def values(row: Any, ctx: Any) -> Iterable[Any]:
+        records = read(ctx.eval, *[argument(row, ctx) for argument in arguments])
+        return records if len(call.columns) > 1 else (record[0] for record in records)
+
+    return values
+
+
+def _declared_source(call: tree.Call) -> SetFunction:
+    """A function that users have written, of which only the call says what columns it returns."""
+    many, width = compile_set(call, {}), len(call.columns)
+    types = tuple(type_oid for _, type_oid, _ in call.columns)
+    one = None if call.retset else compile_expression(call, {})
+
+    def values(row: Any, ctx: Any) -> Iterable[Any]:
+        records = list(many(row, ctx)) if one is None else [one(row, ctx)]
+        for record in records:
+            if record is not None:
+                check_columns(record, types)
+        return records if width > 1 else [None if record is None else record[0] for record in records]
+
+    return values
+
+
+class ProjectSet(Operator):
+    """A select list with set-returning functions: they run in lockstep, the shorter ones padded with NULLs."""
+
+    def __init__(self, source: Operator, columns: tuple[ColumnId, ...], outputs: Sequence[Expression]) -> None:
+        super().__init__(columns)
+        self._source = source
+        sets: list[tree.Call] = []
+        placed = [_lifted(output, sets) for output in outputs]
+        width = len(source.columns)
+        layout = dict(source.layout)
+        for place in range(len(sets)):
+            layout[_set_column(place)] = width + place
+        self._sets = [_as_records(call, compile_set(call, source.layout)) for call in sets]
+        functions = [compile_expression(output, layout) for output in placed]
+        self._row: Function = lambda row, ctx: tuple([function(row, ctx) for function in functions])
+
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Expanded(self, self._source.open(run), run)
+
+    def expanded(self, batch: list[Row], run: Run) -> Iterator[list[Row]]:
+        """The rows that some of the source's rows make."""
+        out: list[Row] = []
+        for row in batch:
+            for items in zip_longest(*[values(row, run) for values in self._sets]):
+                out.append(self._row((*row, *items), run))
+                if len(out) >= BATCH_ROWS:
+                    yield out
+                    out = []
+        yield out
+
+
+class _Expanded(Staged):
+    def __init__(self, operator: ProjectSet, source: Cursor, run: Run) -> None:
+        super().__init__()
+        self._operator = operator
+        self._source = self.hold(source)
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        batch = await self._source.next(goal_of_left(goal, self._run))
+        self.ended = batch is None
+        return self._operator.expanded(batch or [], self._run)
+
+
+def _as_records(call: tree.Call, values: SetFunction) -> SetFunction:
+    """The rows of one of PostgreSQL's functions with several results, as values that know their fields."""
+    fields = output_fields(pgdata.proc_by_oid(call.proc), call.args) if call.type == oids.RECORD else ()
+    if not fields:
+        return values
+    names, types = tuple(name for name, _, _ in fields), tuple(type_oid for _, type_oid, _ in fields)
+    return lambda row, ctx: (None if value is None else Record(value, types, names) for value in values(row, ctx))
+
+
+def _set_column(place: int) -> ColumnId:
+    return ColumnId(-1000 - place)
+
+
+def _lifted(output: Expression, sets: list[tree.Call]) -> Expression:
+    """The output with its set-returning calls replaced by columns, innermost sets refused."""
+
+    def change(node: Any) -> Any:
+        if isinstance(node, tree.Call) and node.retset:
+            sets.append(node)
+            return tree.ColumnRef(_set_column(len(sets) - 1), node.type, node.typmod)
+        return None
+
+    return walk.rewrite(output, change)  # type: ignore[no-any-return]

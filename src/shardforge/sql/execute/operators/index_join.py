@@ -1,0 +1,266 @@
+"""The join that looks up the partners of its left rows in an index, for a batch of left rows at once."""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from shardforge.scheduler.yielding import ROWS, yield_point
+from shardforge.sql.bind import walk
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.catalog.keyspace import Span
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
+from shardforge.sql.execute.expressions import compile_condition, layout_of
+from shardforge.sql.execute.operators.basic import Expectant, Operator, goal_of_left
+from shardforge.sql.execute.operators.scans import TableScanOperator
+from shardforge.sql.execute.pairs import pairs, present
+from shardforge.sql.execute.rows import has_effects, may_wait
+from shardforge.txn.scan import Scan
+
+SPANS_MAX: Final = 2 * BATCH_ROWS
+"""A batch of left rows ends with the row that brings its spans to this number."""
+Partners: TypeAlias = dict[bytes | None, Row | None]
+
+
+class IndexJoin(Operator):
+    """inner, left, semi and anti joins. The rows keep the order of the left side."""
+
+    def __init__(
+        self,
+        kind: str,
+        columns: tuple[ColumnId, ...],
+        left: Operator,
+        right: TableScanOperator,
+        condition: Expression | None,
+    ) -> None:
+        super().__init__(columns)
+        self.left = left
+        self.right = right
+        self.test = None if condition is None else compile_condition(condition, layout_of(left.columns + right.columns))
+        self.right_nulls: Row = (None,) * len(right.columns)
+        self.keeps_alone = kind in ("left", "anti")
+        """Whether a left row without a partner is given out."""
+        self.only_asks = kind in ("semi", "anti")
+        """Whether it matters only that a left row has a partner."""
+        self.has_effects = right.has_effects or has_effects(condition)
+        self._expectant: Expectant | None = None
+        if right.access.single and right.judges_alike() and _keys_follow_from(left, right):
+            left.announce_to(self._expect)
+
+    def open(self, run: Run) -> Cursor:
+        return self.open_over(self.left.open(run), run)
+
+    def open_over(self, lefts: Cursor, run: Run) -> Cursor:
+        """The join of these left rows. It closes their cursor."""
+        return _LookUps(self, lefts, run)
+
+    def first_scan(self) -> Operator | None:
+        return self.left.first_scan()
+
+    def announce_to(self, expectant: Expectant) -> None:
+        self._expectant = expectant
+
+    async def _expect(self, lefts: list[Row], run: Run) -> None:
+        """Look up the partners for many executions at once. On another node, each would cost a round trip."""
+        if run.resumes:
+            return  # those executions may have a newer snapshot
+        keys = [self.right.access.key(row, run) for row in lefts]
+        found = await self.partners(keys, run)
+        run.subqueries[self] = found
+        if self._expectant is not None and not self.only_asks:
+            joined = [
+                left + (found[key] or self.right_nulls)
+                for left, key in zip(lefts, keys, strict=True)
+                if self.keeps_alone or found[key] is not None
+            ]
+            await self._expectant(joined, run)
+
+    async def partners(self, keys: list[bytes | None], run: Run) -> Partners:
+        """The row under each unique key, or None. Each key is read and decoded once."""
+        yield_point()
+        found: Partners = dict.fromkeys(keys)
+        wanted = [key for key in found if key is not None]
+        run.exec.usage.of(self.right.access.used).scans += len(wanted)
+        entries = await present(wanted, run)
+        rows = await self.right.rows_of_entries(entries, run)
+        for entry, row in zip(entries, rows, strict=True):
+            found[entry[0]] = row
+        return found
+
+
+def _keys_follow_from(left: Operator, right: TableScanOperator) -> bool:
+    """Whether a left row gives the same key whenever that is computed."""
+    access = right.node.access
+    values = (*[match.expression for match in access.equal], *(access.shard or ()))
+    return not may_wait(values) and walk.references(values).issubset(left.columns)
+
+
+class _LookUps(Cursor):
+    """One execution. It holds a batch of left rows and a batch of their partners, however many one of them has."""
+
+    def __init__(self, join: IndexJoin, lefts: Cursor, run: Run) -> None:
+        self._join = join
+        self._source = Rationed(lefts)
+        self._run = run
+        self._left_pace = Pace()
+        self._right_pace = Pace()
+        self._lefts: list[Row] = []
+        """The batch whose partners are being read, by `_scan` or by `_partners`."""
+        self._done = 0
+        """So many of `_lefts` have met a partner or are known to have none."""
+        self._scan: Scan | None = None
+        self._owners: list[int] = []
+        """For each span of the scan, the place of its left row."""
+        self._partners: Cursor | None = None
+
+    async def next(self, goal: int) -> list[Row] | None:
+        while True:
+            if self._lefts:
+                out = await self._go_on(goal)
+            else:
+                size = goal_of_left(goal, self._run) if self._run.stops else self._left_pace.size(goal)
+                lefts = await self._source.next(size)
+                if lefts is None:
+                    return None
+                out = await self._begin(lefts)
+            if out:
+                return out
+
+    async def _begin(self, lefts: list[Row]) -> list[Row]:
+        """What is known at once of a batch of left rows; the rest is for `_go_on`."""
+        join, run = self._join, self._run
+        reader = join.right.access
+        if reader.single:
+            return self._joined_to_points(lefts, await self._points(lefts))
+        spans: list[Span] = []
+        owners: list[int] = []
+        plain = reader.inverted is None and reader.owns is None and not reader.access.point
+        for place, row in enumerate(lefts if plain else []):
+            if place % ROWS == ROWS - 1:
+                yield_point()
+            own = reader.spans(row, run)
+            if len(own) > 1 and reader.access.merged:
+                plain = False
+                break
+            spans += own
+            owners += [place] * len(own)
+            if len(spans) >= SPANS_MAX:
+                self._source.put_back(len(lefts) - place - 1)
+                lefts = lefts[: place + 1]
+                break
+        if not plain:
+            self._source.put_back(len(lefts) - 1)
+            self._lefts, self._done = lefts[:1], 0
+            right = join.right
+            self._partners = pairs(reader, run, lefts[0], right.remote_filter(run), fetches=right.fetches)
+            return []
+        run.exec.usage.of(reader.used).scans += len(lefts)
+        if join.only_asks:
+            met = await self._have_partners(lefts, spans, owners)
+            return [row for row, has in zip(lefts, met, strict=True) if has is not join.keeps_alone]
+        self._lefts, self._done, self._owners = lefts, 0, owners
+        self._scan = run.transaction.open_scan(
+            spans, reverse=reader.access.reverse, remote_filter=join.right.remote_filter(run)
+        )
+        return []
+
+    async def _points(self, lefts: list[Row]) -> list[Row | None]:
+        """The one partner of each row by a unique key."""
+        join, run = self._join, self._run
+        keys = [join.right.access.key(row, run) for row in lefts]
+        found: Partners | None = run.subqueries.get(join)
+        if found is None or not all(key in found for key in keys):
+            found = await join.partners(keys, run)
+        return [found[key] for key in keys]
+
+    def _joined_to_points(self, lefts: list[Row], rights: list[Row | None]) -> list[Row]:
+        join, run = self._join, self._run
+        test = join.test
+        out: list[Row] = []
+        for place, left in enumerate(lefts):
+            if place % ROWS == ROWS - 1:
+                yield_point()
+            right = rights[place]
+            if right is None or (test is not None and not test(left + right, run)):
+                if join.keeps_alone:
+                    out.append(left if join.only_asks else left + join.right_nulls)
+            elif not join.only_asks:
+                out.append(left + right)
+            elif not join.keeps_alone:
+                out.append(left)
+        return out
+
+    async def _have_partners(self, lefts: list[Row], spans: list[Span], owners: list[int]) -> list[bool]:
+        """Whether each row has a partner. Each round reads on, a little further, for those that have none so far."""
+        join, run = self._join, self._run
+        right, test, remote_filter = join.right, join.test, join.right.remote_filter(run)
+        met, most = [False] * len(lefts), 1
+        while spans:
+            heads = await run.transaction.spans_many(
+                spans, most, reverse=right.access.access.reverse, remote_filter=remote_filter
+            )
+            rows = await right.rows_of_entries([entry for head in heads for entry in head.pairs], run)
+            at = 0
+            for owner, head in zip(owners, heads, strict=True):
+                for row in rows[at : at + len(head.pairs)]:
+                    if row is not None and not met[owner] and (test is None or test(lefts[owner] + row, run)):
+                        met[owner] = True
+                at += len(head.pairs)
+                if test is not None:
+                    yield_point()
+            left = [(owner, head.rest) for owner, head in zip(owners, heads, strict=True) if not met[owner]]
+            owners = [owner for owner, rest in left if rest is not None]
+            spans = [rest for _, rest in left if rest is not None]
+            most = max(min(4 * most, BATCH_ROWS // (len(spans) or 1)), 1)
+        return met
+
+    async def _go_on(self, goal: int) -> list[Row]:
+        """The next partners of the batch, joined."""
+        join, run, scan, partners = self._join, self._run, self._scan, self._partners
+        if scan is not None:
+            entries = await scan.next(self._right_pace.size(goal))
+            if entries is not None:
+                owners = self._owners
+                places = [owners[number] for number in scan.numbers]
+                return self._joined(places, await join.right.rows_of_entries(entries, run))
+        elif partners is not None:
+            found = await partners.next(1 if join.only_asks else goal)
+            if found is not None:
+                out = self._joined([0] * len(found), join.right.aligned_rows(found, run))
+                if not out or not join.only_asks:
+                    return out
+        lefts, done = self._lefts, self._done
+        self._end_batch()
+        if join.only_asks:
+            return lefts[done:] if join.keeps_alone else lefts[:done]
+        return [left + join.right_nulls for left in lefts[done:]] if join.keeps_alone else []
+
+    def _joined(self, places: list[int], rights: list[Row | None]) -> list[Row]:
+        join, run, lefts, done = self._join, self._run, self._lefts, self._done
+        test, extends = join.test, join.keeps_alone and not join.only_asks
+        out: list[Row] = []
+        for at, right in enumerate(rights):
+            if at % ROWS == ROWS - 1:
+                yield_point()
+            if right is None:
+                continue
+            place = places[at]
+            joined = lefts[place] + right
+            if test is None or test(joined, run):
+                if extends and done < place:
+                    out += [left + join.right_nulls for left in lefts[done:place]]
+                out.append(joined)
+                done = place + 1
+        self._done = done
+        return out
+
+    def _end_batch(self) -> None:
+        if self._scan is not None:
+            self._scan.close()
+        if self._partners is not None:
+            self._partners.close()
+        self._lefts, self._scan, self._partners = [], None, None
+
+    def close(self) -> None:
+        self._end_batch()
+        self._source.close()

@@ -1,0 +1,508 @@
+"""Joins by hash, and by trying every pair.
+
+The right side of a hash join, and of a nested loop that is not lateral, is kept in memory. When it is too large, both
+sides go to disk, divided by the hash of their keys, and are joined part by part. Rows that find no partner in an outer
+join are extended with NULLs.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Collection, Iterable, Iterator, MutableMapping, Sequence
+from itertools import chain, islice
+from typing import Any, TypeAlias
+
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.hashtables import roomy
+from shardforge.scheduler.yielding import each, parts, yield_point
+from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
+from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Pace, Rationed, Staged, chunks, one_batch
+from shardforge.sql.execute.expressions import compile_condition, layout_of
+from shardforge.sql.execute.operators.basic import Operator, goal_of_left
+from shardforge.sql.execute.operators.scans import Correlated
+from shardforge.sql.execute.rows import has_effects, join_keys_function
+from shardforge.sql.execute.spilling.row_files import KeptRows, Parts, RowFile
+from shardforge.sql.plan.comparisons import without_relabel
+
+PROBE_ROWS = 64
+"""Left rows that are joined before their results are handed on: each may have many partners."""
+
+NARROWING_MAX = 500
+"""Rows of one side that tell which rows of a catalog table are needed."""
+PARTNERS_MAX = 64
+"""Where no key has more rows, a portion of left rows is joined in one go."""
+
+Table: TypeAlias = MutableMapping[Any, list[Row]]
+"""The right side by key."""
+Pairing = Callable[[Row, Sequence[Row], Any], list[Row]]
+
+
+def matching(condition: Expression | None, layout: dict[ColumnId, int]) -> Pairing:
+    """(left row, right rows, ctx) -> the right rows that satisfy the condition, each joined to the left row."""
+    test = None if condition is None else compile_condition(condition, layout)
+    if test is None:
+        return lambda left, rights, ctx: [left + right for part in parts(rights) for right in part]
+    return lambda left, rights, ctx: [
+        joined for part in parts(rights) for right in part if test(joined := left + right, ctx)
+    ]
+
+
+class _Met:
+    """The rows of the right side of a full join that have met a partner."""
+
+    def __init__(self) -> None:
+        self.ids: MutableMapping[int, None] = {}
+
+
+class _Join(Operator):
+    """The base of joins that keep their right side: in memory as a table by key, or else both sides on disk."""
+
+    def __init__(
+        self,
+        kind: str,
+        columns: tuple[ColumnId, ...],
+        left: Operator,
+        right: Operator,
+        condition: Expression | None,
+    ) -> None:
+        super().__init__(columns)
+        self._kind = kind
+        self._left = left
+        self._right = right
+        self._matching = matching(condition, layout_of(left.columns + right.columns))
+        self.has_effects = has_effects(condition)
+        self._left_nulls = (None,) * len(left.columns)
+        self._right_nulls = (None,) * len(right.columns)
+
+    def narrows(self, column: ColumnId) -> bool:
+        return self._left.narrows(column) or (self._kind == "inner" and self._right.narrows(column))
+
+    def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
+        (self._left if self._left.narrows(column) else self._right).narrow(run, column, values)
+
+    @abstractmethod
+    def _left_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
+        """The join key of each row of the left side; None: the row has none."""
+
+    @abstractmethod
+    def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
+        """The same of the right side."""
+
+    def _filled(self, table: Table, rows: list[Row], run: Run) -> Table:
+        """Add rows of the right side. Those without a key join nothing, but a full join gives them out."""
+        for key, row in zip(self._right_keys(rows, run), rows, strict=True):
+            found = table.get(key)
+            if found is not None:
+                found.append(row)
+                if len(found) == BATCH_ROWS:
+                    table[key] = Pile(found)
+            elif key is not None or self._kind == "full":
+                table[key] = [row]
+        return roomy(table)
+
+    def first_scan(self) -> Operator | None:
+        return self._left.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return self.open_over(self._left.open(run), run)
+
+    @abstractmethod
+    def open_over(self, lefts: Cursor, run: Run) -> Cursor:
+        """The join of these left rows, whose cursor may have begun. It closes that cursor."""
+
+    def _partners(self, row: Row, rights: Sequence[Row], run: Run, met: _Met) -> list[Row]:
+        """The row joined to its partners among some. A full join notes which rows of the right side have met one."""
+        if self._kind != "full":
+            return self._matching(row, rights, run)
+        out: list[Row] = []
+        for right in each(rights):
+            if joined := self._matching(row, (right,), run):
+                met.ids[id(right)] = None
+                out += joined
+        met.ids = roomy(met.ids)
+        return out
+
+    def _add(self, row: Row, rights: Sequence[Row], run: Run, met: _Met, out: list[Row]) -> Iterator[list[Row]]:
+        """Add what the join gives for a left row to `out`, which is handed on whenever it is full."""
+        kind, alone = self._kind, True
+        for some in _portions(rights):
+            if joined := self._partners(row, some, run, met):
+                alone = False
+                if kind in ("semi", "anti"):
+                    break
+                out += joined
+                if len(out) >= BATCH_ROWS:
+                    yield _taken(out)
+        if kind == ("anti" if alone else "semi"):
+            out.append(row)
+        elif alone and kind in ("left", "full"):
+            out.append(row + self._right_nulls)
+        if len(out) >= BATCH_ROWS:
+            yield _taken(out)
+
+    def _alone(self, rights: Iterable[Sequence[Row]], met: _Met) -> Iterator[list[Row]]:
+        """The output of a full join for the unmatched rows of the right side."""
+        nulls, left = self._left_nulls, chain.from_iterable(rights)
+        while some := list(islice(left, BATCH_ROWS)):
+            yield_point()
+            if out := [nulls + right for right in some if id(right) not in met.ids]:
+                yield out
+
+    def _on_disk(self, lefts: RowFile, rights: RowFile, run: Run) -> Iterator[list[Row]]:
+        """Join two files: all of the left one with as much of the right one as fits into memory, and so on."""
+        kind, has_met = self._kind, bytearray(lefts.count)
+        for table in self._tables(rights, run):
+            met, at = _Met(), 0
+            for batch in lefts:
+                out: list[Row] = []
+                for row, key in zip(batch, self._left_keys(batch, run), strict=True):
+                    for some in _portions(() if key is None else table.get(key, ())):
+                        if joined := self._partners(row, some, run, met):
+                            if kind == "semi" and not has_met[at]:
+                                out.append(row)
+                            elif kind not in ("semi", "anti"):
+                                out += joined
+                            has_met[at] = 1
+                            if len(out) >= BATCH_ROWS:
+                                yield _taken(out)
+                    at += 1
+                yield out
+            if kind == "full":
+                yield from self._alone(table.values(), met)
+        if kind in ("left", "full", "anti"):
+            nulls = () if kind == "anti" else self._right_nulls
+            at = 0
+            for batch in lefts:
+                yield [
+                    row + nulls
+                    for row, met_one in zip(batch, has_met[at : at + len(batch)], strict=True)
+                    if not met_one
+                ]
+                at += len(batch)
+
+    def _tables(self, rights: RowFile, run: Run) -> Iterator[Table]:
+        table: Table = {}
+        with Account(run) as account:
+            for batch in rights:
+                table = self._filled(table, batch, run)
+                if not account.keep(batch):
+                    yield table
+                    table = {}
+                    account.release()
+            if table:
+                yield table
+
+
+class HashJoin(_Join):
+    """inner, left, full, semi and anti joins on equal keys."""
+
+    def __init__(
+        self,
+        kind: str,
+        columns: tuple[ColumnId, ...],
+        left: Operator,
+        right: Operator,
+        left_keys: Sequence[Expression],
+        right_keys: Sequence[Expression],
+        condition: Expression | None,
+    ) -> None:
+        super().__init__(kind, columns, left, right, condition)
+        self._keys_of_left = join_keys_function(left_keys, left.layout)
+        self._keys_of_right = join_keys_function(right_keys, right.layout)
+        self._plain = condition is None
+        columns_of_keys = [
+            (ours.column, theirs.column)
+            for ours, theirs in zip(map(without_relabel, left_keys), map(without_relabel, right_keys), strict=True)
+            if isinstance(ours, ColumnRef) and isinstance(theirs, ColumnRef)
+        ]
+        to_left = next((pair for pair in columns_of_keys if left.narrows(pair[0])), None)
+        to_right = next((pair for pair in columns_of_keys if right.narrows(pair[1])), None)
+        self._to_left = to_left if kind in ("inner", "semi") else None
+        """The columns by which the right side's rows can tell which of the left side are needed."""
+        self._to_right = None if kind == "full" else to_right
+        """The same the other way round: then the left side is read first."""
+        self._right_narrowed = object()
+        self.selective = left.selective or (kind == "inner" and right.selective)
+
+    def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
+        if not self._left.selective and not self._left.narrows(column):
+            run.memo[self._right_narrowed] = True
+        super().narrow(run, column, values)
+
+    def _begins_right(self, run: Run) -> bool:
+        """Whether the right side narrows the left one. It is the same for all executions within a run."""
+        if self._to_left is None:
+            return False
+        return self._to_right is None or self._right.selective or self._right_narrowed in run.memo
+
+    def _left_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
+        return self._keys_of_left(rows, run)
+
+    def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
+        return self._keys_of_right(rows, run)
+
+    def open_over(self, lefts: Cursor, run: Run) -> Cursor:
+        return _Hashed(self, lefts, run)
+
+    async def _build(self, run: Run, account: Account) -> tuple[Table, Parts | None]:
+        """The right side by key; divided on disk when it is too large."""
+        table: Table = {}
+        divided: Parts | None = None
+        source = self._right.open(run)
+        try:
+            while (batch := await source.next(ALL_ROWS)) is not None:
+                if divided is not None:
+                    divided.add(self._right_keys(batch, run), batch)
+                    continue
+                table = self._filled(table, batch, run)
+                yield_point()
+                if not account.keep(batch):
+                    divided = Parts(account.file())
+                    keyed = _keyed(table)
+                    while some := list(islice(keyed, BATCH_ROWS)):
+                        divided.add([key for key, _ in some], [row for _, row in some])
+                    table = {}
+                    account.release()
+        finally:
+            source.close()
+        return table, divided
+
+    async def _look_left(self, lefts: Cursor, columns: tuple[ColumnId, ColumnId], run: Run) -> Cursor:
+        """Read the left side first, and let the right one know what is needed of it, if the left one is small."""
+        ours, theirs = columns
+        place = self._left.layout[ours]
+        head: list[Row] = []
+        while len(head) <= NARROWING_MAX and (batch := await lefts.next(BATCH_ROWS)) is not None:
+            head += batch
+        ended = len(head) <= NARROWING_MAX
+        self._right.narrow(run, theirs, {row[place] for row in head} if ended else None)
+        return Listed(head, None if ended else lefts)
+
+    def _narrow_left(self, table: Table, is_whole: bool, run: Run) -> None:
+        if self._to_left is not None and self._begins_right(run):
+            ours, theirs = self._to_left
+            place, few = self._right.layout[theirs], is_whole and len(table) <= NARROWING_MAX
+            wanted = {row[place] for found in table.values() for row in each(found)} if few else None
+            self._left.narrow(run, ours, wanted)
+
+    def _part_by_part(self, lefts: Parts, rights: Parts, run: Run) -> Iterator[list[Row]]:
+        for left, right in zip(lefts, rights, strict=True):
+            yield from self._on_disk(left, right, run)
+
+    def _probed(self, batch: list[Row], table: Table, run: Run, met: _Met, at_once: bool) -> Iterator[list[Row]]:
+        out: list[Row] = []
+        for part in chunks(batch, PROBE_ROWS):
+            yield from self._join_all(part, table, run, out) if at_once else self._join_each(part, table, run, met, out)
+            yield_point()
+        yield out
+
+    def _join_all(self, rows: list[Row], table: Table, run: Run, out: list[Row]) -> Iterator[list[Row]]:
+        """Join without a condition, where no key has many partners."""
+        keyed = zip(rows, self._left_keys(rows, run), strict=True)
+        if self._kind == "semi":
+            out += [row for row, key in keyed if key in table]
+        elif self._kind == "anti":
+            out += [row for row, key in keyed if key not in table]
+        else:
+            partners, alone = table.get, [self._right_nulls] if self._kind == "left" else []
+            out += [row + right for row, key in keyed for right in partners(key, alone)]
+        if len(out) >= BATCH_ROWS:
+            yield _taken(out)
+
+    def _join_each(self, rows: list[Row], table: Table, run: Run, met: _Met, out: list[Row]) -> Iterator[list[Row]]:
+        """Join row by row."""
+        for row, key in zip(rows, self._left_keys(rows, run), strict=True):
+            yield_point()
+            yield from self._add(row, () if key is None else table.get(key, ()), run, met, out)
+
+
+class _Hashed(Staged):
+    def __init__(self, join: HashJoin, lefts: Cursor, run: Run) -> None:
+        super().__init__()
+        self._join = join
+        self._lefts = self.hold(lefts)
+        self._run = run
+        self._table: Table | None = None
+        self._at_once = False
+        self._met = _Met()
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        join, run, table = self._join, self._run, self._table
+        if table is None:
+            if join._to_right is not None and not join._begins_right(run):
+                self._lefts = await join._look_left(self._lefts, join._to_right, run)
+            account = self.hold(Account(run))
+            table, rights = await join._build(run, account)
+            join._narrow_left(table, rights is None, run)
+            if rights is not None:
+                return await self._divided(rights, account)
+            if not table and join._kind in ("inner", "semi"):
+                self.ended = True
+                return one_batch([])
+            self._table, self._at_once = table, join._plain and join._kind != "full" and _few(table)
+            self._lefts = join.as_needed(self._lefts, run)
+        batch = await self._lefts.next(goal_of_left(goal, run))
+        if batch is not None:
+            return join._probed(batch, table, run, self._met, self._at_once)
+        self.ended = True
+        return join._alone(table.values() if join._kind == "full" else (), self._met)
+
+    async def _divided(self, rights: Parts, account: Account) -> Iterator[list[Row]]:
+        lefts = Parts(account.file())
+        while (batch := await self._lefts.next(ALL_ROWS)) is not None:
+            lefts.add(self._join._left_keys(batch, self._run), batch)
+        self._lefts.close()
+        self.ended = True
+        return self._join._part_by_part(lefts, rights, self._run)
+
+
+def _keyed(table: Table) -> Iterator[tuple[Any, Row]]:
+    """Each row with its key. A generator expression would be a list once it is compiled."""
+    for key, rows in table.items():
+        for row in rows:
+            yield key, row
+
+
+def _portions(rows: Sequence[Row]) -> Iterable[Sequence[Row]]:
+    """A batch at a time: one row may have millions of partners."""
+    if len(rows) > BATCH_ROWS:
+        return chunks(rows)
+    return (rows,) if rows else ()
+
+
+def _taken(out: list[Row]) -> list[Row]:
+    """The rows of a list, which is emptied."""
+    rows = out.copy()
+    out.clear()
+    return rows
+
+
+def _few(table: Table) -> bool:
+    """Whether no key has so many rows that joining them takes long."""
+    return all(len(rows) <= PARTNERS_MAX for rows in each(table.values()))
+
+
+class NestedLoop(_Join):
+    """Any join on any condition; `lateral` columns are given to the right side, which is run for each left row."""
+
+    def __init__(
+        self,
+        kind: str,
+        columns: tuple[ColumnId, ...],
+        left: Operator,
+        right: Operator,
+        condition: Expression | None,
+        lateral: Sequence[ColumnId],
+    ) -> None:
+        super().__init__(kind, columns, left, right, condition)
+        given = [(column, left.layout[column]) for column in lateral if column in left.layout]
+        self._subquery = Correlated(right, given) if lateral else None
+
+    def _left_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
+        return ((),) * len(rows)
+
+    def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
+        return ((),) * len(rows)
+
+    def open_over(self, lefts: Cursor, run: Run) -> Cursor:
+        return _Looped(self, lefts, run) if self._subquery is None else _Lateral(self, self._subquery, lefts, run)
+
+    def _tried(self, batch: list[Row], rights: Sequence[Row], run: Run, met: _Met) -> Iterator[list[Row]]:
+        out: list[Row] = []
+        for row in batch:
+            yield_point()
+            yield from self._add(row, rights, run, met, out)
+        yield out
+
+
+class _Looped(Staged):
+    """The right side is read once."""
+
+    def __init__(self, join: NestedLoop, lefts: Cursor, run: Run) -> None:
+        super().__init__()
+        self._join = join
+        self._lefts = self.hold(join.as_needed(lefts, run))
+        self._run = run
+        self._account = self.hold(Account(run))
+        self._kept = KeptRows(self._account)
+        self._rights: Sequence[Row] | None = None
+        self._met = _Met()
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        join, run, kept = self._join, self._run, self._kept
+        if self._rights is None:
+            source = self.hold(join._right.open(run))
+            while (some := await source.next(ALL_ROWS)) is not None:
+                kept.add(some)
+            source.close()
+            if kept.file is not None:
+                lefts = RowFile(self._account.file())
+                while (some := await self._lefts.next(ALL_ROWS)) is not None:
+                    lefts.add(some)
+                self.ended = True
+                return join._on_disk(lefts, kept.file, run)
+            self._rights = kept.as_sequence()
+        batch = await self._lefts.next(goal_of_left(goal, run))
+        if batch is not None:
+            return join._tried(batch, self._rights, run, self._met)
+        self.ended = True
+        return join._alone(kept if join._kind == "full" else (), self._met)
+
+
+class _Lateral(Cursor):
+    """The right side is read for each row of the left side, as far as it is needed."""
+
+    def __init__(self, join: NestedLoop, subquery: Correlated, lefts: Cursor, run: Run) -> None:
+        self._join = join
+        self._subquery = subquery
+        self._source = Rationed(lefts)
+        self._run = run
+        self._ahead = subquery.read_ahead()
+        self._pace = Pace()
+        self._lefts: list[Row] = []
+        self._at = 0
+        self._rights: Cursor | None = None
+        self._alone = True
+
+    async def next(self, goal: int) -> list[Row] | None:
+        join, run = self._join, self._run
+        kind, enough = join._kind, 1 if run.stops else min(goal, BATCH_ROWS)
+        only_asks = kind in ("semi", "anti")
+        out: list[Row] = []
+        while len(out) < enough:
+            if self._at == len(self._lefts):
+                if out:
+                    break
+                lefts = await self._source.next(goal_of_left(goal, run) if run.stops else self._pace.size(goal))
+                if lefts is None:
+                    return None
+                self._lefts, self._at = lefts, 0
+            row = self._lefts[self._at]
+            if self._rights is None:
+                if self._ahead is not None:
+                    await self._ahead.prepare(self._lefts, self._at, run)
+                self._rights, self._alone = self._subquery.plan.open(run), True
+            self._subquery.enter(row, run)
+            rights = await self._rights.next(1 if only_asks else goal)
+            yield_point()
+            if rights is not None:
+                joined = join._matching(row, rights, run)
+                self._alone = self._alone and not joined
+                if not only_asks:
+                    out += joined
+                if not only_asks or self._alone:
+                    continue
+            self._rights.close()
+            self._rights = None
+            self._at += 1
+            if kind == ("anti" if self._alone else "semi"):
+                out.append(row)
+            elif self._alone and kind == "left":
+                out.append(row + join._right_nulls)
+        return out
+
+    def close(self) -> None:
+        if self._rights is not None:
+            self._rights.close()
+        self._source.close()

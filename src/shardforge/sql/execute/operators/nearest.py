@@ -1,0 +1,109 @@
+"""The rows that are nearest to a point, by an index that keeps points from left to right.
+
+First come some rows next to it in the index. As many of them as are wanted lie within some distance, so no row beyond
+that distance can be among the first: the second step reads what is no farther to the left and to the right. Of a
+hundred thousand rows these are some thousand.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import Iterator
+from contextlib import aclosing
+from typing import Final
+
+from shardforge.sql.bind.tree import ColumnId, ColumnRef
+from shardforge.sql.catalog.keyspace import IndexSpace, Limit
+from shardforge.sql.execute.access import AccessReader
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.scans import TableScanOperator
+from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
+from shardforge.sql.execute.pairs import pairs
+from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
+from shardforge.sql.plan.accesses import Access, Bound
+from shardforge.sql.plan.nodes import NearestScan
+from shardforge.sql.types import oids
+
+_ROWS_ASSUMED: Final = 100_000
+"""The assumed row count of a table that was never counted."""
+_LOW, _HIGH = ColumnId(-1), ColumnId(-2)
+
+
+class NearestRows(Operator):
+    """Rows among which are the nearest ones; all rows where the index cannot tell."""
+
+    def __init__(self, node: NearestScan) -> None:
+        super().__init__(node.columns)
+        self._whole = TableScanOperator(node.scan)
+        self._top = compiled_top(node.top)
+        self._around = compile_expression(node.around, {})
+        self._extent = EXTENTS[node.around.type]
+        self._distance = compile_expression(node.distance, self.layout)
+        self._space = IndexSpace(node.scan.table, node.index)
+        bounds = (Bound(ColumnRef(column, oids.FLOAT8), True) for column in (_LOW, _HIGH))
+        access = Access(node.index, low=next(bounds), high=next(bounds))
+        self._strip = AccessReader(node.scan.table, access, {_LOW: 0, _HIGH: 1})
+
+    def open(self, run: Run) -> Cursor:
+        return _Nearest(self, self._whole, run)
+
+    async def candidates(self, run: Run) -> Cursor | None:
+        """The pairs among which the nearest rows are; None: no row can pass."""
+        strip = await self._strip_around(run)
+        return self._whole.open_pairs(run, ALL_ROWS) if strip is None else pairs(self._strip, run, strip)
+
+    async def _strip_around(self, run: Run) -> tuple[float, float] | None:
+        """Between which edges the nearest points are; None: anywhere."""
+        wanted, around = first_rows(self._top, run), self._around((), run)
+        if not wanted or around is None or self._whole.may_wait:
+            return None
+        left, right = self._extent(around)
+        if not math.isfinite(left) or not math.isfinite(right):
+            return None
+        distances = await self._some_distances(left, wanted, run)
+        if len(distances) < wanted:
+            return None
+        farthest = heapq.nsmallest(wanted, distances)[-1]
+        return None if math.isinf(farthest) else (least(left - farthest), greatest(right + farthest))
+
+    async def _some_distances(self, edge: float, wanted: int, run: Run) -> list[float]:
+        """The distances of rows whose points are next to an edge. So many of them make both steps about as long."""
+        rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self._space.table)
+        count = wanted + math.isqrt(int(max(rows, _ROWS_ASSUMED) * wanted))
+        spans = [
+            (span, reverse)
+            for reverse in (False, True)
+            for span in self._space.spans(
+                (), None if reverse else Limit(edge, True), Limit(edge, False) if reverse else None, not_null=True
+            )
+        ]
+        row_keys: list[bytes] = []
+        for (start, end), reverse in spans:
+            scan = run.transaction.scan(start, end, reverse=reverse, limit=-(-count // len(spans)))
+            async with aclosing(scan) as chunks:
+                async for chunk in chunks:
+                    row_keys += [value for _, value in chunk]
+        stored = await run.transaction.get_many(row_keys)
+        found = [(key, value) for key, value in zip(row_keys, stored, strict=True) if value is not None]
+        distances = [self._distance(row, run) for row in self._whole.rows(found, run)]
+        return [math.inf if distance != distance else distance for distance in distances]
+
+
+class _Nearest(Staged):
+    def __init__(self, operator: NearestRows, scan: TableScanOperator, run: Run) -> None:
+        super().__init__()
+        self._operator = operator
+        self._scan = scan
+        self._run = run
+        self._pairs: Cursor | None = None
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        if self._pairs is None:
+            self._pairs = self.hold(await self._operator.candidates(self._run) or Listed([]))
+        found = await self._pairs.next(goal)
+        self.ended = found is None
+        return one_batch(self._scan.rows(found or [], self._run))

@@ -1,0 +1,243 @@
+"""The scan of a table: the pairs that its access selects, as rows that pass its condition."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import walk
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.execute.access import AccessReader, Pairs
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
+from shardforge.sql.execute.entries import EntryReader
+from shardforge.sql.execute.expressions import Layout
+from shardforge.sql.execute.operators.basic import Expectant, Operator
+from shardforge.sql.execute.own_rows import OwnLast, has_own
+from shardforge.sql.execute.pairs import fetched, pairs
+from shardforge.sql.execute.read_ahead import ReadAhead
+from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
+from shardforge.sql.execute.remote_filter.terms import Owner
+from shardforge.sql.execute.row_reader import RowReader
+from shardforge.sql.execute.rows import RowsFunction, constant_test, has_effects, may_wait
+from shardforge.sql.execute.scan_condition import ScanCondition
+from shardforge.sql.plan.nodes import TableScan
+from shardforge.txn.coordinator import RemoteFilter
+
+
+class TableScanOperator(Operator):
+    """Rows of a table."""
+
+    def __init__(self, node: TableScan, layout: Layout | None = None) -> None:
+        super().__init__(node.columns)
+        self.node = node
+        self.access = AccessReader(node.table, node.access, layout or {})
+        self._condition = ScanCondition(node)
+        self._unsettled = self._without_search()
+        self.reader: RowReader = self._condition.reader
+        self.filter: RowsFunction | None = None if node.condition is None else self._condition.passing
+        self._entries = EntryReader(node.table, node.access.index, node.attnums) if node.index_only else None
+        self.fetches = bool(node.attnums) and not node.index_only
+        """Whether it needs anything of a row that the index's entry does not tell."""
+        self.may_wait = may_wait(node.condition)
+        """Whether its condition may have to wait for something."""
+        self.has_effects = self.may_wait and has_effects(node.condition)
+        self._constant = constant_test(node.condition, self.layout)
+        self._in_any_order = not node.ordered and node.access.whole and self.access.primary
+        self._by_row_key = self.access.single and self.access.primary and self._constant is None
+        self._maker = self._remote_filter_maker()
+        self._expectant: Expectant | None = None
+
+    def _without_search(self) -> ScanCondition | None:
+        """The condition for the executions in which an inverted index is exact; None where there can be none."""
+        inverted, node = self.access.inverted, self.node
+        if inverted is None or inverted.may_settle is None or node.condition is None:
+            return None
+        rest = [part for part in walk.conjuncts(node.condition) if part != inverted.may_settle]
+        return ScanCondition(replace(node, condition=walk.conjunction(rest)))
+
+    def _remote_filter_maker(self) -> RemoteFilterMaker | None:
+        """None where a remote filter would leave nothing out, or rows are not what is scanned."""
+        node, access = self.node, self.access
+        if not access.primary or node.access.point:
+            return None
+        place = access.space.place() if node.access.whole else None
+        if node.condition is None and place is None:
+            return None
+        attnum_of = dict(zip(node.columns, node.attnums, strict=True))
+        owner = None if place is None else Owner(*place)
+        return RemoteFilterMaker(node.table, attnum_of, node.condition, owner)
+
+    def remote_filter(self, run: Run, rows_wanted: int | None = None) -> RemoteFilter | None:
+        """The filter that a remote shard may apply in this execution; `rows_wanted` passing rows will be taken."""
+        maker, access = self._maker, self.node.access
+        if maker is None:
+            return None
+        if rows_wanted is not None and access.merged and rows_wanted < access.spans:
+            return None  # each span would be read up to its first row that passes
+        return RemoteFilter(lambda: maker.make(run))
+
+    def passing(self, rows: list[Row], run: Run) -> list[Row]:
+        """The rows that pass the scan's condition."""
+        return self._condition.passing(rows, run)
+
+    def rows(self, found: Pairs, run: Run) -> list[Row]:
+        """The rows of those pairs that pass the scan's condition."""
+        if not self.fetches:
+            return self.passing(self._of_entries(found), run)
+        inverted, unsettled = self.access.inverted, self._unsettled
+        if unsettled is not None and inverted is not None and inverted.is_exact(run):
+            return unsettled.rows(found, run)
+        return self._condition.rows(found, run)
+
+    def aligned_rows(self, found: Pairs, run: Run) -> list[Row | None]:
+        """The row of each pair; None where it does not pass."""
+        if self.fetches:
+            return self._condition.aligned_rows(found, run)
+        rows = self._of_entries(found)
+        return list(rows) if self.filter is None else [row if self.passing([row], run) else None for row in rows]
+
+    def _of_entries(self, found: Pairs) -> list[Row]:
+        return [()] * len(found) if self._entries is None else self._entries.rows(found)
+
+    async def rows_of_entries(self, entries: Pairs, run: Run) -> list[Row | None]:
+        """The row of each entry of the index; None where it does not pass. Requires: the table owns all entries."""
+        found = await fetched(self.access, entries, run, self.fetches)
+        rows = self.aligned_rows(found, run)
+        if len(found) == len(entries):
+            return rows
+        by_key = {pair[0]: row for pair, row in zip(found, rows, strict=True)}
+        return [by_key.get(entry[1]) for entry in entries]
+
+    def first_scan(self) -> Operator | None:
+        return self
+
+    def judges_alike(self) -> bool:
+        """Whether its condition has no effect, and passes the same rows in every execution of a statement."""
+        return not self.may_wait and walk.references(self.node.condition).issubset(self.columns)
+
+    def announce_to(self, expectant: Expectant) -> None:
+        if self.judges_alike():
+            self._expectant = expectant
+
+    async def announce(self, found: Pairs, run: Run) -> None:
+        """These pairs were read ahead for its next executions."""
+        if self._expectant is not None:
+            try:
+                await self._expectant(self.rows(found, run), run)
+            except QueryError:  # an execution raises it, if it gets so far
+                return
+
+    def open(self, run: Run) -> Cursor:
+        return _OneRow(self, run) if self._by_row_key else _TableRows(self, run)
+
+    def read_ahead(self, run: Run, goal: int) -> Cursor | None:
+        """The pairs of an execution that begins now, if the operator of its outer row has read them ahead."""
+        ahead: ReadAhead | None = run.ahead
+        if ahead is None or ahead.access is not self.access:
+            return None
+        run.ahead = None
+        return ahead.take(goal)
+
+    def open_pairs(self, run: Run, goal: int) -> Cursor | None:
+        """The pairs of an execution that begins now with this goal; None: no row can pass."""
+        if self._constant is not None and not self._constant((), run):
+            return None
+        ready = self.read_ahead(run, goal)
+        if ready is not None:
+            return ready
+        remote_filter = self.remote_filter(run, None if goal >= ALL_ROWS else goal)
+        found = pairs(self.access, run, (), remote_filter, fetches=self.fetches)
+        writes = run.transaction.writes
+        if self._in_any_order and writes.values and has_own(writes, self.access.spans((), run)):
+            return OwnLast(found, writes)
+        return found
+
+
+class _TableRows(Cursor):
+    def __init__(self, scan: TableScanOperator, run: Run) -> None:
+        self._scan = scan
+        self._run = run
+        self._pairs: Cursor | None = None
+
+    async def next(self, goal: int) -> list[Row] | None:
+        scan, run, source = self._scan, self._run, self._pairs
+        if source is None:
+            source = scan.open_pairs(run, goal)
+            if source is None:
+                return None
+            source = self._pairs = scan.as_needed(source, run)
+        while (found := await source.next(goal)) is not None:
+            if rows := scan.rows(found, run):
+                return rows
+            yield_point()
+        return None
+
+    def close(self) -> None:
+        if self._pairs is not None:
+            self._pairs.close()
+
+
+class _OneRow(Cursor):
+    """The row under one primary key. It is the commonest scan, so it goes without the cursors of pairs."""
+
+    def __init__(self, scan: TableScanOperator, run: Run) -> None:
+        self._scan = scan
+        self._run = run
+        self._ended = False
+
+    async def next(self, goal: int) -> list[Row] | None:
+        if self._ended:
+            return None
+        self._ended = True
+        scan, run = self._scan, self._run
+        ready = None if run.ahead is None else scan.read_ahead(run, goal)
+        if ready is not None:
+            return scan.rows(await ready.next(goal) or [], run) or None
+        key = scan.access.key((), run)
+        if key is None:
+            return None
+        value = await run.transaction.get(key)
+        counts = run.exec.usage.of(scan.access.used)
+        counts.scans += 1
+        if value is None:
+            return None
+        counts.rows_read += 1
+        run.see(1)
+        return scan.rows([(key, value)], run) or None
+
+    def close(self) -> None:
+        """It holds nothing."""
+
+
+class Correlated:
+    """A subquery that runs for each outer row, of which it takes the columns `given`, each with its place there."""
+
+    def __init__(self, plan: Operator, given: list[tuple[ColumnId, int]]) -> None:
+        self.plan = plan
+        self._given = given
+        scan = plan.first_scan()
+        self._scan = scan if isinstance(scan, TableScanOperator) and _depends_on(scan, given) else None
+
+    def read_ahead(self) -> ReadAhead | None:
+        """The reader for the outer rows of one execution; None where the subquery does not begin with a look-up."""
+        scan = self._scan
+        return None if scan is None else ReadAhead(scan, self._given)
+
+    def enter(self, row: Row, run: Run) -> None:
+        """Make a row the outer one."""
+        for column, offset in self._given:
+            run.outer[column] = row[offset]
+
+
+def _depends_on(scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> bool:
+    """Whether the scan reads a key or spans that follow from the given columns, whenever they are computed."""
+    access = scan.node.access
+    if access.whole or access.searches or (access.point and not scan.access.single):
+        return False
+    bounds = [bound.expression for bound in (access.low, access.high) if bound is not None]
+    values = (*[match.expression for match in access.equal], *bounds, *(access.shard or ()))
+    if may_wait(values):
+        return False
+    return not walk.references(values).isdisjoint([column for column, _ in given])

@@ -1,0 +1,306 @@
+"""ORDER BY and LIMIT."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import parts, yield_point
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, chunks
+from shardforge.sql.execute.expressions import (
+    Function,
+    compile_expression,
+    compile_optional,
+)
+from shardforge.sql.execute.expressions.core import Layout
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of, put_in_order
+from shardforge.sql.execute.rows import project_function, values_function
+from shardforge.sql.execute.spilling.merge_sort import MergeSort
+from shardforge.sql.types.registry import sort_key
+
+Top = tuple[Function | None, Function | None]
+TOP_ROWS_MAX = 10_000
+"""A LIMIT up to this keeps only the best rows so far; beyond it everything is sorted."""
+
+
+class Descending:
+    """A sort key that compares the other way round."""
+
+    __slots__ = ("key",)
+
+    def __init__(self, key: Any) -> None:
+        self.key = key
+
+    def __lt__(self, other: Descending) -> bool:
+        return bool(other.key < self.key)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Descending) and self.key == other.key
+
+    def __hash__(self) -> int:
+        return hash(self.key)
+
+
+def order_key(key: tree.SortKey, layout: Layout) -> Function:
+    """(row, ctx) -> what to sort by, NULLs in their place, ascending whatever the key's direction."""
+    by = _SortKey(key, layout)
+    return lambda row, ctx: by.place(row, ctx)
+
+
+def sorter(keys: Sequence[tree.SortKey], layout: Layout) -> Callable[[list[Row], Any], None]:
+    """Sorts rows in place, stably: one pass for each key, the last key first."""
+    passes = [_SortKey(key, layout) for key in reversed(keys)]
+    return lambda rows, ctx: _sort(passes, rows, ctx)
+
+
+def _sort(passes: list[_SortKey], rows: list[Row], ctx: Any) -> None:
+    for key in passes:
+        key.sort(rows, ctx)
+
+
+class _SortKey:
+    """One key of an order, compiled."""
+
+    def __init__(self, key: tree.SortKey, layout: Layout) -> None:
+        self._values = values_function(key.expression, layout)
+        self._value = compile_expression(key.expression, layout)
+        self._transform = sort_key(key.expression.type) if key.expression.type else None
+        self._descending = key.descending
+        self._nulls_first = key.nulls_first
+
+    def place(self, row: Any, ctx: Any) -> Any:
+        """See `order_key`."""
+        value = self._value(row, ctx)
+        if value is None:
+            return (0,) if self._nulls_first else (2,)
+        if self._transform is not None:
+            value = self._transform(value)
+        return (1, Descending(value) if self._descending else value)
+
+    def _comparable(self, rows: Sequence[Row], ctx: Any) -> list[Any]:
+        values, transform = self._values(rows, ctx), self._transform
+        if transform is None:
+            return values
+        return [None if value is None else transform(value) for part in parts(values) for value in part]
+
+    def sort(self, rows: list[Row], ctx: Any) -> None:
+        """Sort rows in place by this key alone, stably."""
+        few = len(rows) <= SLOW_AT_ONCE
+        by: list[Any] = [] if few else Pile()
+        has_null = False
+        for start in range(0, len(rows), SLOW_AT_ONCE):
+            found = self._comparable(rows[start : start + SLOW_AT_ONCE], ctx)
+            has_null = has_null or any(value is None for value in found)
+            by.extend(found)
+            yield_point()
+        if has_null:
+            last = 0 if self._nulls_first != self._descending else 1
+            for at in range(len(by)):
+                by[at] = (last,) if by[at] is None else (1 - last, by[at])
+                if at % SLOW_AT_ONCE == SLOW_AT_ONCE - 1:
+                    yield_point()
+        order = order_of(by, descending=self._descending)
+        if few:
+            rows[:] = [rows[at] for at in order]
+        else:
+            put_in_order(rows, order)
+
+    def not_behind(self, rows: list[Row], last: Row, ctx: Any) -> list[Row]:
+        """The rows that this key does not put behind `last`."""
+        bound, values, nulls_first = self._comparable([last], ctx)[0], self._comparable(rows, ctx), self._nulls_first
+        if bound is None:
+            return [row for at, row in enumerate(rows) if values[at] is None] if nulls_first else rows
+        kept: list[Row] = []
+        for at, value in enumerate(values):
+            if nulls_first if value is None else not (value < bound if self._descending else bound < value):
+                kept.append(rows[at])
+        return kept
+
+
+class _FirstRows:
+    """Finds the first rows of an order. The first key alone rules out most rows, and the others are sorted."""
+
+    def __init__(self, source: Operator, keys: Sequence[tree.SortKey]) -> None:
+        self._width = len(source.columns)
+        self._computed: Callable[[list[Row], Any], list[Row]] | None = None
+        """The keys' values, where they are no columns. They are added to the rows, so that each is computed once."""
+        layout = dict(source.layout)
+        if not all(isinstance(key.expression, tree.ColumnRef) for key in keys):
+            self._computed = project_function([key.expression for key in keys], layout)
+            layout = {ColumnId(place): self._width + place for place in range(len(keys))}
+            keys = [
+                tree.SortKey(tree.ColumnRef(ColumnId(place), key.expression.type), key.descending, key.nulls_first)
+                for place, key in enumerate(keys)
+            ]
+        self._passes = [_SortKey(key, layout) for key in reversed(keys)]
+
+    async def of(self, source: Cursor, wanted: int, run: Run) -> list[Row]:
+        """So many first rows of a cursor, equal ones as they came. It closes the cursor."""
+        best: list[Row] = []
+        last: Row | None = None
+        try:
+            while (batch := await source.next(ALL_ROWS)) is not None:
+                if self._computed is not None:
+                    batch = [row + values for row, values in zip(batch, self._computed(batch, run), strict=True)]
+                best += batch if last is None else self._passes[-1].not_behind(batch, last, run)
+                if len(best) > 2 * wanted:
+                    _sort(self._passes, best, run)
+                    del best[wanted:]
+                    last = best[-1] if best and self._passes else None
+                yield_point()
+        finally:
+            source.close()
+        _sort(self._passes, best, run)
+        return best[:wanted] if self._computed is None else [row[: self._width] for row in best[:wanted]]
+
+
+def compiled_top(top: tuple[Expression | None, Expression | None]) -> Top:
+    """LIMIT and OFFSET of a sort."""
+    return compile_optional(top[0], {}), compile_optional(top[1], {})
+
+
+def first_rows(top: Top, run: Run) -> int | None:
+    """How many rows of a sort are wanted; None: all, or so many that they are all sorted."""
+    limit, offset = [None if count is None else count((), run) for count in top]
+    if limit is None or limit < 0 or (offset or 0) < 0:
+        return None
+    total = int(limit) + int(offset or 0)
+    return total if total <= TOP_ROWS_MAX else None
+
+
+class Sort(Operator):
+    """ORDER BY. With a `top`, only the first rows are kept."""
+
+    def __init__(
+        self,
+        source: Operator,
+        keys: Sequence[tree.SortKey],
+        top: tuple[Expression | None, Expression | None] | None,
+    ) -> None:
+        super().__init__(source.columns)
+        self._source = source
+        self._sort = sorter(keys, source.layout)
+        self._keys = [order_key(key, source.layout) for key in keys]
+        self._top = None if top is None else compiled_top(top)
+        self._first = None if top is None else _FirstRows(source, keys)
+
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Sorted(self, run)
+
+    async def ordered(self, run: Run, account: Account) -> Iterator[list[Row]]:
+        """The batches of one execution."""
+        wanted = None if self._top is None else first_rows(self._top, run)
+        if wanted is not None and self._first is not None:
+            return chunks(await self._first.of(self._source.open(run), wanted, run))
+        keys = self._keys
+        found = MergeSort(lambda rows: self._sort(rows, run), lambda row: [key(row, run) for key in keys], account.file)
+        await found.take(self._source.open(run), account)
+        return found.ordered()
+
+
+class _Sorted(Staged):
+    def __init__(self, sort: Sort, run: Run) -> None:
+        super().__init__()
+        self._sort = sort
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        self.ended = True
+        return await self._sort.ordered(self._run, self.hold(Account(self._run)))
+
+
+class Limit(Operator):
+    """LIMIT and OFFSET; with ties, rows equal to the last one in the order of `ties` come too."""
+
+    def __init__(
+        self,
+        source: Operator,
+        limit: Expression | None,
+        offset: Expression | None,
+        ties: Sequence[tree.SortKey],
+    ) -> None:
+        super().__init__(source.columns)
+        self._source = source
+        self._limit = compile_optional(limit, {})
+        self._offset = compile_optional(offset, {})
+        self._ties = [order_key(key, source.layout) for key in ties]
+
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Limited(self, self._source.open(run), bool(self._ties), run)
+
+    def counts(self, run: Run) -> tuple[int, int]:
+        """How many rows are taken, ALL_ROWS without a limit, and how many are skipped before them."""
+        limit = _count(self._limit, run, "LIMIT", "2201W")
+        return ALL_ROWS if limit is None else limit, _count(self._offset, run, "OFFSET", "2201X") or 0
+
+    def tied(self, rows: list[Row], last: Row, run: Run) -> list[Row]:
+        """The first of the rows, as far as they sort equal to `last`."""
+        key = [order(last, run) for order in self._ties]
+        tied = []
+        for row in rows:
+            if [order(row, run) for order in self._ties] != key:
+                break
+            tied.append(row)
+        return tied
+
+
+class _Limited(Cursor):
+    def __init__(self, limit: Limit, source: Cursor, with_ties: bool, run: Run) -> None:
+        self._limit = limit
+        self._source = source
+        self._with_ties = with_ties
+        self._run = run
+        self._left = -1
+        self._skip = 0
+        self._last: Row | None = None
+        """The last row within the limit, while more of its ties may come."""
+
+    async def next(self, goal: int) -> list[Row] | None:
+        if self._left < 0:
+            self._left, self._skip = self._limit.counts(self._run)
+        while self._left or self._last is not None:
+            left, skip = self._left, self._skip
+            batch = await self._source.next(max(min(goal, left) + skip, 1))
+            if batch is None:
+                return None
+            if skip:
+                batch, self._skip = batch[skip:], max(skip - len(batch), 0)
+            taken = batch if len(batch) <= left else batch[:left]
+            if left < ALL_ROWS:
+                self._left = left - len(taken)
+            if self._with_ties and not self._left:
+                taken = taken + self._ties(batch[len(taken) :], taken[-1] if taken else self._last)
+            if taken:
+                return taken
+            yield_point()
+        return None
+
+    def _ties(self, rows: list[Row], last: Row | None) -> list[Row]:
+        assert last is not None, "the limit is not zero"
+        tied = self._limit.tied(rows, last, self._run)
+        self._last = last if len(tied) == len(rows) else None
+        return tied
+
+    def close(self) -> None:
+        self._source.close()
+
+
+def _count(function: Function | None, run: Run, what: str, sqlstate: str) -> int | None:
+    value = None if function is None else function((), run)
+    if value is None:
+        return None
+    if value < 0:
+        raise QueryError(f"{what} must not be negative", sqlstate)
+    return int(value)

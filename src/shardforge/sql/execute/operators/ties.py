@@ -1,0 +1,107 @@
+"""A sort or a grouping of rows that come by some of its keys: it runs once for each stretch of rows equal in these."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import Cursor
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.rows import key_function
+
+
+class Stretch(Operator):
+    """The source of the inner operator: the rows of the current stretch."""
+
+    def open(self, run: Run) -> Cursor:
+        cursor: Cursor = run.memo[self]
+        return cursor
+
+
+class ByTies(Operator):
+    """The rows that `inner`, an operator over `stretch`, gives for one stretch after the other."""
+
+    def __init__(self, source: Operator, keys: Sequence[Expression], stretch: Stretch, inner: Operator) -> None:
+        super().__init__(inner.columns)
+        self.source = source
+        self.key = key_function(keys, source.layout)
+        self.stretch = stretch
+        self.inner = inner
+
+    def first_scan(self) -> Operator | None:
+        return self.source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _ByTies(self, run)
+
+
+class _Stretches(Cursor):
+    """The source's rows. It ends with each stretch, and goes on after `begin`."""
+
+    def __init__(self, source: Cursor, key: Callable[[Row, Any], tuple[Any, ...]], run: Run) -> None:
+        self.source = source
+        self._key = key
+        self._run = run
+        self._rows: list[Row] = []
+        self._at = 0
+        self._ended = False
+        self._goal = 1
+        self._current: tuple[Any, ...] = ()
+
+    async def _filled(self) -> bool:
+        if self._at == len(self._rows) and not self._ended:
+            rows = await self.source.next(self._goal)
+            self._rows, self._at, self._ended = rows or [], 0, rows is None
+        return not self._ended
+
+    async def begin(self, goal: int) -> bool:
+        """Go to the next stretch, if there is one."""
+        self._goal = goal + 1  # only the row behind a stretch tells its end
+        if not await self._filled():
+            return False
+        self._current = self._key(self._rows[self._at], self._run)
+        return True
+
+    async def next(self, goal: int) -> list[Row] | None:
+        if not await self._filled():
+            return None
+        rows, start = self._rows, self._at
+        while self._at < len(rows) and self._key(rows[self._at], self._run) == self._current:
+            self._at += 1
+        return rows[start : self._at] or None
+
+    def close(self) -> None:
+        """The next stretch needs the source."""
+
+
+class _ByTies(Cursor):
+    def __init__(self, operator: ByTies, run: Run) -> None:
+        self._operator = operator
+        self._run = run
+        self._stretches = _Stretches(operator.source.open(run), operator.key, run)
+        self._inner: Cursor | None = None
+
+    async def next(self, goal: int) -> list[Row] | None:
+        operator, run = self._operator, self._run
+        while True:
+            inner = self._inner
+            if inner is None:
+                yield_point()
+                if not await self._stretches.begin(goal):
+                    return None
+                run.memo[operator.stretch] = self._stretches
+                inner = self._inner = operator.inner.open(run)
+            rows = await inner.next(goal)
+            if rows is not None:
+                return rows
+            inner.close()
+            self._inner = None
+
+    def close(self) -> None:
+        if self._inner is not None:
+            self._inner.close()
+        self._stretches.source.close()
+        self._run.memo.pop(self._operator.stretch, None)  # it refers to the run

@@ -1,0 +1,216 @@
+"""Window functions: rows are sorted by partition and order, each one finds its peers and its frame.
+
+Aggregates over a frame that only grows (it starts at the partition's start) are accumulated; other frames are
+computed afresh for each row.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from itertools import repeat
+from typing import Any
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import ROWS, parts, yield_point
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.execute.accumulators import accumulator
+from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Staged
+from shardforge.sql.execute.expressions import Function, Layout
+from shardforge.sql.execute.frames import FrameFinder
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.sorting import order_key, sorter
+from shardforge.sql.execute.rows import key_function, row_function
+from shardforge.sql.execute.spilling.merge_sort import MergeSort
+from shardforge.sql.execute.spilling.row_files import KeptRows
+from shardforge.sql.functions.aggregates.window import Partition, window_function
+
+Compute = Callable[[Sequence[Row], "Peers", Any], Iterable[Any]]
+"""(a partition's rows, their peers, ctx) -> a value for each row, made when it is asked for."""
+
+
+class Peers:
+    """For each row of a sorted partition, where the rows that sort equal to it begin and end."""
+
+    def __init__(self, keys: Iterable[Any]) -> None:
+        self.start = array("q")
+        self.end = array("q")
+        first, last, count = 0, None, 0
+        for at, key in enumerate(keys):
+            if at % ROWS == ROWS - 1:
+                yield_point()
+            if at and key != last:
+                self._end_at(at)
+                first = at
+            self.start.append(first)
+            last, count = key, at + 1
+        self._end_at(count)
+
+    def _end_at(self, end: int) -> None:
+        for some in parts(range(len(self.end), end)):
+            self.end.extend(repeat(end, len(some)))
+
+
+class Window(Operator):
+    """The source's rows with a value more for each call, in the order of partitions and of the window."""
+
+    def __init__(
+        self,
+        columns: tuple[ColumnId, ...],
+        source: Operator,
+        partition_by: Sequence[Expression],
+        order_by: Sequence[tree.SortKey],
+        frame: tree.Frame,
+        calls: Sequence[tree.WindowCall],
+    ) -> None:
+        super().__init__(columns)
+        self._source = source
+        layout = source.layout
+        self._partition = key_function(partition_by, layout) if partition_by else None
+        by = [tree.SortKey(key, descending=False, nulls_first=False) for key in partition_by]
+        self._sort = sorter([*by, *order_by], layout)
+        self._place = [order_key(key, layout) for key in (*by, *order_by)]
+        self._order = self._place[len(by) :]
+        self._frames = FrameFinder(frame, order_by, layout)
+        self._calls = [self._compiled(call, layout) for call in calls]
+
+    def _compiled(self, call: tree.WindowCall, layout: Layout) -> Compute:
+        if call.aggregate is not None:
+            aggregate = call.aggregate
+            if call.filter is not None and aggregate.filter is None:
+                aggregate = replace(aggregate, filter=call.filter)
+            return self._aggregate(aggregate, layout)
+        function = window_function(call.name)
+        if function is None:
+            raise unsupported(f"window function {call.name}")
+        arguments = row_function(call.args, layout)
+
+        def compute(rows: Sequence[Row], peers: Peers, run: Any) -> Iterable[Any]:
+            frame_of = self._frames.finder(rows, peers.start, peers.end, run)
+            return function(Partition(_Arguments(rows, arguments, run), peers.start, peers.end, frame_of))
+
+        return compute
+
+    def _aggregate(self, call: tree.AggregateCall, layout: Layout) -> Compute:
+        if call.distinct:
+            raise QueryError("DISTINCT is not implemented for window functions", "0A000")
+        if call.order_by:
+            raise QueryError("aggregate ORDER BY is not implemented for window functions", "0A000")
+        compiled = accumulator(call, layout)
+        # A state that is changed in place cannot be ended and then go on.
+        growing = self._frames.growing and call.name in (
+            "count",
+            "sum",
+            "min",
+            "max",
+            "any_value",
+            "bool_and",
+            "bool_or",
+            "every",
+        )
+
+        def grown(rows: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
+            ends = self._frames.bounds(rows, peers.start, peers.end, run).last
+            state, done, last, value = compiled.begin(run, run.account), 0, -1, None
+            for end in ends:
+                yield_point()
+                if end != last:
+                    for start in range(done, end, BATCH_ROWS):
+                        state = compiled.add(state, rows[start : min(start + BATCH_ROWS, end)], run)
+                        yield_point()
+                    done, last = max(done, end), end
+                    value = compiled.end(state, run)
+                yield value
+
+        def afresh(rows: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
+            frame_of = self._frames.finder(rows, peers.start, peers.end, run)
+            remembered: tuple[Sequence[int], Any] | None = None
+            for at in range(len(rows)):
+                yield_point()
+                frame = frame_of(at)
+                if remembered is None or remembered[0] != frame:
+                    state = compiled.begin(run, run.account)
+                    for start in range(0, len(frame), BATCH_ROWS):
+                        state = compiled.add(state, [rows[i] for i in frame[start : start + BATCH_ROWS]], run)
+                        yield_point()
+                    remembered = (frame, compiled.end(state, run))
+                yield remembered[1]
+
+        return grown if growing else afresh
+
+    def first_scan(self) -> Operator | None:
+        return self._source.first_scan()
+
+    def open(self, run: Run) -> Cursor:
+        return _Windowed(self, run)
+
+    async def sorted_rows(self, run: Run, account: Account) -> MergeSort:
+        """All rows of the source."""
+        place = self._place
+        found = MergeSort(
+            lambda rows: self._sort(rows, run), lambda row: [key(row, run) for key in place], account.file
+        )
+        await found.take(self._source.open(run), account)
+        return found
+
+    def computed(self, found: MergeSort, run: Run, partitions: Account) -> Iterator[list[Row]]:
+        """The rows with their new values."""
+        for rows in self._partitions(found, run, partitions):
+            yield_point()
+            peers = Peers([order(row, run) for order in self._order] for row in rows)
+            results = [iter(compute(rows, peers, run)) for compute in self._calls]
+            for start in range(0, len(rows), BATCH_ROWS):
+                portion = rows[start : start + BATCH_ROWS]
+                yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
+            partitions.release()
+
+    def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[Sequence[Row]]:
+        """The rows of one partition after the other, in their order."""
+        where = account if found.on_disk else None
+        kept, last = KeptRows(where), None
+        for batch in found.ordered():
+            start = 0
+            for at, key in enumerate(self._partition(row, run) for row in batch) if self._partition else ():
+                if key != last and (kept.count or at > start):
+                    kept.add(batch[start:at])
+                    yield kept.as_sequence()
+                    kept, start = KeptRows(where), at
+                last = key
+            kept.add(batch[start:])
+        if kept.count:
+            yield kept.as_sequence()
+
+
+class _Windowed(Staged):
+    def __init__(self, window: Window, run: Run) -> None:
+        super().__init__()
+        self._window = window
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        run = self._run
+        found = await self._window.sorted_rows(run, self.hold(Account(run)))
+        self.ended = True
+        return self._window.computed(found, run, self.hold(Account(run)))
+
+
+class _Arguments(Sequence[Any]):
+    """The arguments of a function for each row, made when they are asked for."""
+
+    def __init__(self, rows: Sequence[Row], arguments: Function, run: Run) -> None:
+        self._rows = rows
+        self._arguments = arguments
+        self._run = run
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __getitem__(self, at: Any) -> Any:
+        return self._arguments(self._rows[at], self._run)
+
+    def __iter__(self) -> Iterator[Any]:
+        arguments, run = self._arguments, self._run
+        return (arguments(row, run) for row in self._rows)

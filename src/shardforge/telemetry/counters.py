@@ -1,0 +1,165 @@
+"""A node's metrics: plain counters and histograms, cheap enough for the hot path. No exporters.
+
+Units are in the names; histograms are of seconds, cumulative on export as Prometheus wants them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from shardforge.telemetry.statement_tallies import StatementTable
+
+COMPILED: Final = not __file__.endswith(".py")
+"""Whether the hot modules, this one among them, run as C extensions (`hatch_build.py`)."""
+
+LATENCY_BOUNDS: Final[tuple[float, ...]] = (
+    0.0001,
+    0.00025,
+    0.0005,
+    0.001,
+    0.0025,
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
+)
+
+SAMPLE_SECONDS: Final = 5
+SAMPLES_MAX: Final = 3600 // SAMPLE_SECONDS + 1
+
+
+class Labelled(NamedTuple):
+    """One figure in several samples, told apart by the values of their labels."""
+
+    labels: tuple[str, ...]
+    samples: Mapping[tuple[str, ...], float]
+
+
+class Histogram:
+    """Counts of observations by bucket; `counts[i]` are those <= LATENCY_BOUNDS[i], the last one the rest."""
+
+    __slots__ = ("counts", "total")
+
+    def __init__(self) -> None:
+        self.counts = [0] * (len(LATENCY_BOUNDS) + 1)
+        self.total = 0.0
+
+    def observe(self, seconds: float) -> None:
+        """Count one observation."""
+        place = 0
+        for bound in LATENCY_BOUNDS:  # most are below the first ones
+            if seconds <= bound:
+                break
+            place += 1
+        self.counts[place] += 1
+        self.total += seconds
+
+    @property
+    def count(self) -> int:
+        """How many observations there are."""
+        return sum(self.counts)
+
+
+class Sample(NamedTuple):
+    """The counters of a process at one moment. Moments are numbered in steps of `SAMPLE_SECONDS` since 1970."""
+
+    moment: int
+    connections: int
+    commits: int
+    errors: int
+    latencies: list[int]
+    """The statements so far, by the buckets of a `Histogram`."""
+
+
+@dataclass(slots=True)
+class Telemetry:
+    """One node's figures."""
+
+    connections: int = 0
+    connections_total: int = 0
+    connections_refused_total: int = 0
+    logins_failed_total: int = 0
+    bytes_received_total: int = 0
+    bytes_sent_total: int = 0
+    statement_errors: dict[tuple[str, str], int] = field(default_factory=dict)
+    """By statement kind and SQLSTATE."""
+    statement_seconds: dict[str, Histogram] = field(default_factory=dict)
+    """By statement kind, successful ones."""
+    statements: StatementTable = field(default_factory=StatementTable)
+    samples: deque[Sample] = field(default_factory=deque)
+    """The readings of the last hour."""
+    plan_cache_hits_total: int = 0
+    plan_cache_misses_total: int = 0
+    plans_made_for: dict[str, int] = field(default_factory=dict)
+    planning_seconds_for: dict[str, float] = field(default_factory=dict)
+    """The misses and their time, by the reason."""
+    columnar_queries_total: int = 0
+    columnar_refused_for: dict[str, int] = field(default_factory=dict)
+    """Large queries that rows answered, by the reason."""
+    transactions_committed_total: int = 0
+    transactions_rolled_back_total: int = 0
+    transactions_replayed_total: int = 0
+    transactions_lost_total: int = 0
+    """Both stay 0, as no transaction is replayed. They are kept for the dashboards that show them."""
+    committed_in: dict[str, int] = field(default_factory=dict)
+    """By database."""
+    rolled_back_in: dict[str, int] = field(default_factory=dict)
+    on_connections: Callable[[int], None] | None = None
+    """Told the number of sessions whenever it changes."""
+
+    def count_connections(self, change: int) -> None:
+        """Sessions begin or end."""
+        self.connections += change
+        if self.on_connections is not None:
+            self.on_connections(self.connections)
+
+    def sample(self, moment: int) -> None:
+        """Keep a reading of the counters."""
+        histograms = list(self.statement_seconds.values())
+        latencies = [sum([one.counts[place] for one in histograms]) for place in range(len(LATENCY_BOUNDS) + 1)]
+        errors = sum(self.statement_errors.values())
+        self.samples.append(Sample(moment, self.connections, self.transactions_committed_total, errors, latencies))
+        if len(self.samples) > SAMPLES_MAX:
+            self.samples.popleft()
+
+    def planned(self, reason: str, seconds: float) -> None:
+        """A statement had to be planned."""
+        self.plan_cache_misses_total += 1
+        self.plans_made_for[reason] = self.plans_made_for.get(reason, 0) + 1
+        self.planning_seconds_for[reason] = self.planning_seconds_for.get(reason, 0.0) + seconds
+
+    def columnar_refused(self, reason: str) -> None:
+        """Rows answer a large query."""
+        self.columnar_refused_for[reason] = self.columnar_refused_for.get(reason, 0) + 1
+
+    def committed(self, database: str) -> None:
+        """A transaction was committed."""
+        self.transactions_committed_total += 1
+        self.committed_in[database] = self.committed_in.get(database, 0) + 1
+
+    def rolled_back(self, database: str) -> None:
+        """A transaction was rolled back."""
+        self.transactions_rolled_back_total += 1
+        self.rolled_back_in[database] = self.rolled_back_in.get(database, 0) + 1
+
+    def statement_done(self, kind: str, seconds: float) -> None:
+        """A statement of `kind` succeeded."""
+        histogram = self.statement_seconds.get(kind)
+        if histogram is None:
+            histogram = self.statement_seconds[kind] = Histogram()
+        histogram.observe(seconds)
+
+    def statement_failed(self, kind: str, sqlstate: str) -> None:
+        """A statement of `kind` failed."""
+        key = (kind, sqlstate)
+        self.statement_errors[key] = self.statement_errors.get(key, 0) + 1

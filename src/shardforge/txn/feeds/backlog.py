@@ -1,0 +1,113 @@
+"""The hints that a feed has not handed out yet, in order. Many are kept on disk, so one scan serves any backlog.
+
+    add -> unsorted -> settle -> sorted in memory -> more than watches keep -> a sorted run in a file of its own
+
+`settle` and `between` yield, and may be cancelled at any point: no hint is lost by that.
+"""
+
+from __future__ import annotations
+
+import pickle
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import merge
+from itertools import groupby, islice
+from typing import Final
+
+from shardforge.ids import Timestamp
+from shardforge.scheduler.chunks import Pile, in_order
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.shard.leader.watches import Hint
+from shardforge.storage.spill import Piece, SpillFile, SpillSpace
+from shardforge.txn.feeds import change_watcher
+
+BLOCK_HINTS: Final = 1024
+RUNS_MAX: Final = 16
+"""With so many runs, the smaller half is merged into one. Each has an open file, and two blocks in memory."""
+
+FIRST: Final = Timestamp(0), b""
+
+
+class _Run:
+    """Sorted hints in a file, which goes with this object."""
+
+    def __init__(self, file: SpillFile, hints: Iterator[Hint]) -> None:
+        self.lasts: list[Hint] = []
+        """The last hint of each block."""
+        self._file = file
+        self._pieces: list[Piece] = []
+        self._known: dict[int, list[Hint]] = {}
+        while block := list(islice(hints, BLOCK_HINTS)):
+            self.lasts.append(block[-1])
+            self._pieces.append(file.write(pickle.dumps(block, pickle.HIGHEST_PROTOCOL)))
+            yield_point()
+        file.flush()
+
+    def since(self, low: Hint) -> Iterator[Hint]:
+        for number in range(bisect_left(self.lasts, low), len(self.lasts)):
+            block = self._block(number)
+            yield from block[bisect_left(block, low) :]
+
+    def _block(self, number: int) -> list[Hint]:
+        if number not in self._known:
+            block = pickle.loads(self._file.read((self._pieces[number],))[0])
+            # A merge looks ahead, so the next reader may begin in the block before.
+            self._known = {known: some for known, some in self._known.items() if known == number - 1} | {number: block}
+        return self._known[number]
+
+
+class Backlog:
+    """One feed's."""
+
+    def __init__(self, spill: SpillSpace) -> None:
+        self._spill = spill
+        self._unsorted: list[Hint] = Pile()
+        self._sorted: list[Hint] = Pile()
+        self._runs: list[_Run] = []
+
+    @property
+    def count(self) -> int | None:
+        """About how many hints there are; None: more than memory keeps."""
+        return None if self._runs else len(self._unsorted) + len(self._sorted)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether `settle` would free memory."""
+        return len(self._unsorted) + len(self._sorted) > change_watcher.HINTS_MAX
+
+    def add(self, hints: Sequence[Hint]) -> None:
+        """Take hints in any order, also those that were added before."""
+        self._unsorted += hints
+
+    def settle(self) -> None:
+        """Sort what was added. Raises: 53100 and 53400 without room on the disk."""
+        if self._unsorted:
+            hints = _merged([each(self._sorted), in_order(self._unsorted)])
+            if self.is_full:
+                self._runs.append(_Run(self._spill.file(), hints))
+            self._sorted, self._unsorted = Pile(hints), Pile()  # a run has left none of them
+        if len(self._runs) >= RUNS_MAX:
+            runs = sorted(self._runs, key=lambda run: len(run.lasts))
+            smaller, larger = runs[: RUNS_MAX // 2], runs[RUNS_MAX // 2 :]
+            self._runs = [*larger, _Run(self._spill.file(), _merged([run.since(FIRST) for run in smaller]))]
+
+    def between(self, low: Hint, high: Hint, count: int) -> list[Hint]:
+        """After `settle`: the first hints of [low, high), in order and each once."""
+        at = bisect_left(self._sorted, low)
+        found = self._sorted[at : at + count]
+        if self._runs:
+            found = list(islice(_merged([found, *[run.since(low) for run in self._runs]]), count))
+        return found[: bisect_left(found, high)]
+
+    def drop(self, until: Timestamp) -> None:
+        """The hints up to a timestamp are not asked for any more."""
+        del self._sorted[: bisect_left(self._sorted, (until + 1, b""))]
+        self._runs = [run for run in self._runs if run.lasts[-1][0] > until]
+
+    def close(self) -> None:
+        """Give the disk space back."""
+        self._runs = []
+
+
+def _merged(runs: Sequence[Iterable[Hint]]) -> Iterator[Hint]:
+    return (hint for hint, _ in groupby(merge(*runs)))

@@ -1,0 +1,231 @@
+"""Follows which keys of a table are committed, by a watch at each of their leaders (`shard.leader.watches`).
+
+A new watch may have missed commits: after a change of leaders, a split or a merge, or when the last one had too many
+hints. Its spans are a *gap* then, and a scan of their versions finds what is missing.
+
+Invariant: every commit after `since` and up to `closed` was delivered at least once, or lies in the gap. A pull may
+fail or be cancelled at any point. One runs at a time.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.client import Shard, ask_all
+from shardforge.shard.leader.messages import Bounds, Close, Versions, VersionsIn
+from shardforge.shard.leader.watches import Hint, Pull, Pulled, Watch, watch_of
+from shardforge.txn.coordinator import Coordinator
+
+HINTS_MAX = 50_000
+"""The watches of a subscription share so many hints, but each may keep a quarter. A `Backlog` has as many in memory."""
+SPANS_AT_ONCE: Final = 32
+
+
+class Keys(Protocol):
+    """The keys of a table or an index; see `IndexSpace`."""
+
+    def whole(self) -> list[Bounds]: ...
+
+    def owner(self) -> Callable[[bytes], bool] | None: ...
+
+    def infix(self) -> bytes: ...
+
+
+@dataclass(slots=True)
+class _Part:
+    """The spans under one leader, and how far its watch was read."""
+
+    spans: list[Bounds]
+    watch: int = 0
+    taken: int = 0
+    here: Watch | None = None
+    """The watch itself, if the leader is in this process."""
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """Commits in these spans with timestamps in (since, until] may not have been delivered."""
+
+    spans: list[Bounds]
+    since: Timestamp
+    until: Timestamp
+    overflowed: bool
+    """Whether they are known to be many."""
+
+
+class Subscription:
+    """Begins with the first pull. Close it."""
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        keys: Keys,
+        since: Timestamp,
+        deliver: Callable[[Sequence[Hint]], None],
+        wake: Callable[[], None],
+    ) -> None:
+        """`wake` is called when a pull may find something new."""
+        self.spans = sorted(keys.whole())
+        self.owns = keys.owner()
+        self.closed = since
+        self.gap: Gap | None = None
+        self._infix = keys.infix()
+        self._deliver = deliver
+        self._wake = wake
+        self._oracle = coordinator.oracle
+        self._access = coordinator.access
+        self._node = coordinator.access.host.node
+        self._parts: dict[Shard, _Part] = {}
+        self._generation = 0
+        self._overflowed = -1
+        """The last watch that was heard to have overflowed."""
+        assert coordinator.watches is not None, "the past does not change"
+        self._watches = coordinator.watches
+        self._number = self._watches.subscribe(self)
+
+    def close(self) -> None:
+        """End the watches."""
+        self._watches.unsubscribe(self._number)
+
+    def wake(self, overflowed: int) -> None:
+        """See `Subscriber`."""
+        self._overflowed = overflowed or self._overflowed
+        self._wake()
+
+    def shards_changed(self) -> None:
+        """See `Subscriber`."""
+        if any(shard.retired for shard in self._parts):
+            self._wake()
+
+    def skip_to(self, timestamp: Timestamp) -> None:
+        """The commits up to a timestamp are known otherwise."""
+        self.closed, gap = max(self.closed, timestamp), self.gap
+        if gap is not None and timestamp > gap.since:
+            self.gap = None if timestamp >= gap.until else Gap(gap.spans, timestamp, gap.until, gap.overflowed)
+
+    @property
+    def backlog(self) -> int | None:
+        """The hints that wait at this node's leaders; None: more than are kept."""
+        found = 0
+        for part in self._parts.values():
+            if part.watch == self._overflowed or (part.here is not None and part.here.ended):
+                return None
+            if part.here is not None:
+                found += len(part.here.hints)
+        return None if self.gap is not None and self.gap.overflowed else found
+
+    # ---- hints -----------------------------------------------------------------------------------
+
+    async def pull(self, timestamp: Timestamp, marked_max: int | None = None) -> list[bytes] | None:
+        """Deliver the commits up to a timestamp that was drawn, and perhaps later ones.
+
+        With `marked_max` it waits for no commit under way, and returns their keys; None where a shard has more.
+        """
+        self._oracle.hear(timestamp)
+        nothing = Pulled(0, timestamp, (), False, timestamp, ())
+        last = {shard: nothing for shard, part in self._divided().items() if _is_quiet(shard, part, timestamp)}
+        while shards := [shard for shard in self._divided() if shard not in last or last[shard].more]:
+            calls = [(shard, self._call(self._parts[shard], timestamp, marked_max)) for shard in shards]
+            for shard, answer in zip(shards, await ask_all(calls), strict=True):
+                if answer is not None:
+                    last[shard] = answer
+                    self._take(shard, answer)
+                    if answer.more:
+                        await yield_now()
+        answers = [last[shard] for shard in self._parts]
+        self.closed = max(self.closed, min(answer.closed for answer in answers))
+        if any(answer.marked is None for answer in answers):
+            return None
+        return [key for answer in answers for key in filter(self.owns, answer.marked or ())]
+
+    def _divided(self) -> dict[Shard, _Part]:
+        router = self._access.router
+        if router.generation != self._generation:
+            spans: dict[Shard, list[Bounds]] = defaultdict(list)
+            for start, end in self.spans:
+                for shard, low, high in router.shards_of(start, end):
+                    spans[shard].append((low, high))
+            self._parts = {shard: self._parts.get(shard) or _Part(some) for shard, some in spans.items()}
+            self._generation = router.generation
+        return self._parts
+
+    def _call(self, part: _Part, timestamp: Timestamp, marked_max: int | None) -> Pull:
+        share = HINTS_MAX // min(len(self._parts), 4)
+        return Pull(
+            self._node, self._number, part.spans, self._infix, share, part.watch, part.taken, timestamp, marked_max
+        )
+
+    def _take(self, shard: Shard, answer: Pulled) -> None:
+        part, owns = self._parts[shard], self.owns
+        if answer.watch != part.watch:
+            if answer.floor > self.closed:
+                gap = self.gap or Gap([], self.closed, answer.floor, overflowed=False)
+                spans, until = gap.spans + part.spans, max(gap.until, answer.floor)
+                self.gap = Gap(_joined(spans), gap.since, until, gap.overflowed or bool(part.watch))
+            part.watch, part.taken = answer.watch, 0
+            part.here = None if shard.leader is None else watch_of(shard.leader, self._node, self._number)
+        if answer.hints:
+            part.taken += len(answer.hints)
+            self._deliver(answer.hints if owns is None else [hint for hint in answer.hints if owns(hint[1])])
+            if part.here is not None:  # another node hears of it with the next pull
+                part.here.forget(part.taken)
+
+    # ---- gaps ------------------------------------------------------------------------------------
+
+    async def missed(self) -> AsyncGenerator[list[Hint], None]:
+        """The hints of the gap, in no order. After the last ones there is no gap, unless a pull has widened it.
+
+        Raises 72000 when their versions may be gone.
+        """
+        gap, owns = self.gap, self.owns
+        assert gap is not None, "there is one"
+        await self._access.ask_over(gap.spans, Close(gap.until, wait=True))
+        async for page in self._versions(gap):
+            yield [(timestamp, key) for key, timestamp in page.found if owns is None or owns(key)]
+            await yield_now(queued=True)
+        if self.gap is gap:
+            self.gap = None
+
+    async def take_over(self, other: Subscription, added: list[Bounds]) -> None:
+        """After the first pull: another answers for what lies in the gap, but for some spans."""
+        if self.gap is not None:
+            await other.pull(self.gap.until)
+            self.gap = Gap(_joined(added), self.gap.since, self.gap.until, overflowed=False) if added else None
+
+    async def _versions(self, gap: Gap) -> AsyncIterator[Versions]:
+        """The pages of all spans, in no order. A hashed table has hundreds of spans, so many are asked for together."""
+        waiting = deque(gap.spans)
+        while waiting:
+            spans = [waiting.popleft() for _ in range(min(len(waiting), SPANS_AT_ONCE))]
+            parts = [self._access.router.part(start, end) for start, end in spans]
+            calls = [(shard, VersionsIn(low, high, gap.since, gap.until)) for shard, low, high in parts]
+            for (start, end), (_, _, high), page in zip(spans, parts, await ask_all(calls), strict=True):
+                rest = start if page is None else page.resume or high
+                if rest < end:
+                    waiting.append((rest, end))
+                if page is not None:
+                    yield page
+
+
+def _is_quiet(shard: Shard, part: _Part, timestamp: Timestamp) -> bool:
+    """Whether a leader in this process has nothing to tell. Queries pull, and a node may lead many shards."""
+    leader, watch = shard.leader, part.here
+    if leader is None or watch is None or watch.ended or watch.hints or leader.pending.commits:
+        return False
+    return leader.reads_at(timestamp)
+
+
+def _joined(spans: Sequence[Bounds]) -> list[Bounds]:
+    """The same keys as spans that do not overlap."""
+    found: list[Bounds] = []
+    for start, end in sorted(spans):
+        if found and start <= found[-1][1]:
+            found[-1] = found[-1][0], max(end, found[-1][1])
+        else:
+            found.append((start, end))
+    return found

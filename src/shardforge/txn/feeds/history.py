@@ -1,0 +1,172 @@
+"""Reads the commits between two timestamps as pairs of the engines, over all shards. Backups are made of these.
+
+    hold versions from T on  ->  every commit at or below T is applied  ->  pages of pairs, in key order
+
+After the second step nothing hides what T sees: no mark, no intent. So a page is a plain walk over stored
+versions, wherever the shard is led, and whichever node is asked. Reading is refused when no hold covers it
+(`txn.holds`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.client import Shard
+from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
+from shardforge.shard.leader.messages import Close, Describe, MovedError
+from shardforge.shard.leader.stored import Portion, ReadPortion
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Pair
+from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.feeds.protected_timestamps import Holds, keeps
+
+PAIRS_A_TURN: Final = 1000
+"""About a millisecond of the event loop."""
+_EVERYTHING: Final = ((KEY_SPACE_START, KEY_SPACE_END),)
+LOOK_BYTES: Final = 32 << 20
+"""A page ends after so much was looked at, so that it comes in time also where little has changed."""
+
+
+class Wanted(NamedTuple):
+    """Versions with after < timestamp <= until: of each key the newest one up to `since`, and all that are later."""
+
+    after: Timestamp
+    """0: from the beginning."""
+    since: Timestamp
+    until: Timestamp
+
+
+class Page(NamedTuple):
+    """Pairs of the engines, and the cursor from which to go on; empty: this was the last page."""
+
+    pairs: list[Pair]
+    cursor: bytes
+    passed: float
+    """About which part of all that is stored lies before the cursor."""
+
+
+class History:
+    """The history of a running store."""
+
+    def __init__(self, coordinator: Coordinator, holds: Holds) -> None:
+        self._coordinator = coordinator
+        self._holds = holds
+        self._applied = Timestamp(0)
+        """Every commit at or below it is in the engines."""
+        self._sizes: list[tuple[Shard, int]] = []
+        """The bytes of each shard when they were last asked for, by which progress is told."""
+
+    async def size_bytes(self) -> int:
+        """About how much all shards hold."""
+        answers = await self._coordinator.access.ask_over(_EVERYTHING, Describe())
+        self._sizes = [(shard, described.size_bytes) for shard, described in answers]
+        return sum(size for _, size in self._sizes)
+
+    async def page(self, wanted: Wanted, cursor: bytes, bytes_max: int) -> Page:
+        """Some of the versions that are wanted, in the order of their keys.
+
+        Raises: QueryError 55000 when some of them may be gone.
+        """
+        after, since, until = wanted
+        place = Place.of(cursor)
+        await self._apply(until)
+        found: list[Pair] = []
+        size = looked_at = 0
+        while place.key < KEY_SPACE_END and size < bytes_max and looked_at < LOOK_BYTES:
+            try:
+                pairs, following, deleted = await self._portion(place, with_deletions=after > 0)
+            except MovedError:
+                continue
+            chosen = [] if after == since else mvcc.newest_pairs(pairs, after, since, place.dealt_with(since))
+            if since < until:
+                chosen = sorted(chosen + mvcc.all_pairs(pairs, since, until))
+            if deleted:
+                chosen = sorted(chosen + mvcc.deletions(deleted, after, until))
+            found += chosen
+            read = _size(pairs)
+            looked_at += read
+            size += read if len(chosen) == len(pairs) else _size(chosen)
+            place = following
+            await yield_now()
+        holds = await self._holds.rows()  # afterwards, since another process may end a hold at any time
+        if not keeps(holds, since, versions=True) or (after and not keeps(holds, after, versions=False)):
+            raise QueryError("the versions of that time are not kept any more", "55000")
+        if place.key >= KEY_SPACE_END:
+            return Page(found, b"", 1.0)
+        return Page(found, place.cursor, self._passed(place))
+
+    def _passed(self, place: Place) -> float:
+        before = total = 0.0
+        for shard, size in self._sizes:
+            span = shard.descriptor.span
+            total += size
+            if span.end <= place.key:
+                before += size
+            elif span.start < place.key:
+                replica = self._coordinator.access.host.find(shard.id)
+                here = replica.engine if replica is not None and replica.is_whole else None
+                before += size * (0.5 if here is None else here.share_before(place.engine_key))
+        return before / (total or 1)
+
+    async def _portion(self, place: Place, *, with_deletions: bool) -> tuple[Sequence[Pair], Place, Sequence[Pair]]:
+        """Stored versions from a place on, the place behind them, and what is remembered of deletions between."""
+        shard = self._coordinator.router.shard_of(place.key)
+        end = shard.descriptor.span.end
+        found: Portion = await shard.ask(ReadPortion(place.engine_key, Place(end).engine_key, PAIRS_A_TURN))
+        pairs = found.pairs
+        following = Place(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if found.more else Place(end)
+        deleted: list[Pair] = []
+        low, high = mvcc.deletions_span(place.key, following.key)
+        while with_deletions and low < high:
+            found = await shard.ask(ReadPortion(low, high, PAIRS_A_TURN))
+            deleted += found.pairs
+            low = deleted[-1][0] + b"\x00" if found.more else high
+            await yield_now()
+        return pairs, following, deleted
+
+    async def _apply(self, until: Timestamp) -> None:
+        """Return when every commit at or below a timestamp is in the engines of all present and future leaders."""
+        if until > self._applied:
+            until = min(until, await self._coordinator.oracle.next())  # a client names it, and leaders believe it
+            await self._coordinator.access.ask_over(_EVERYTHING, Close(until, wait=True))
+            await self.size_bytes()
+            self._applied = max(self._applied, until)
+
+
+class Place(NamedTuple):
+    """Where a walk over all stored versions goes on: at a key, or behind one of its versions."""
+
+    key: bytes
+    version: bytes = b""
+    """The engine's key of the last version that was looked at."""
+
+    @classmethod
+    def of(cls, cursor: bytes) -> Place:
+        """The place of a cursor. Raises QueryError 22023 for bytes that are none."""
+        if cursor[:1] == b"v" and len(cursor) > 9:
+            return cls(mvcc.key_of(cursor), cursor)
+        if cursor[:1] not in (b"", b"k"):
+            raise QueryError("not a cursor of the history", "22023")
+        return cls(cursor[1:])
+
+    @property
+    def cursor(self) -> bytes:
+        """The place as bytes."""
+        return self.version or b"k" + self.key
+
+    @property
+    def engine_key(self) -> bytes:
+        """The engine's first key from there on."""
+        return self.version + b"\x00" if self.version else b"v" + self.key
+
+    def dealt_with(self, until: Timestamp) -> bytes:
+        """The key of which a reader at a timestamp has seen its version already; b"": none."""
+        return self.key if self.version and mvcc.seen_by(self.version, until) else b""
+
+
+def _size(pairs: Sequence[Pair]) -> int:
+    return sum([len(key) + len(value) for key, value in pairs])

@@ -1,0 +1,163 @@
+"""Backups and replication slots keep versions from the garbage collector by holds.
+
+Each hold is a row of the meta shard, where the controller reads it for the horizon of garbage collection. Any process
+may change the rows, so none keeps a copy of them.
+
+    s hold <name>    since when something is kept, until when, and what
+
+A hold of *versions* keeps all that readers from its timestamp on need, and the rows of tables that are dropped
+meanwhile. A hold of *deletions* costs almost nothing: old versions go, and only the keys of deleted rows are remembered
+(`t` in `storage.mvcc`). So a backup can bring what has changed since the last one, however long ago that was.
+
+A hold that nobody renews ends when it has reached its age. It ends by a commit that removes its row, so that no later
+controller takes it for valid again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from shardforge.encoding.keys import meta_key, prefix_end
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.ids import INFINITY, Timestamp
+from shardforge.ports import Clock
+from shardforge.shard.oracle.horizon import HOLDS_START, Hold, decode_hold
+from shardforge.storage import mvcc
+from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
+from shardforge.txn.internal import transact
+
+LOOK_SECONDS: Final = 5.0
+"""How often the controller looks for holds that have expired or ended."""
+OF_SLOT: Final = "slot "
+"""The names of the holds of replication slots begin so. They end with their slots, and not at a time."""
+_HOLDS_END: Final = prefix_end(HOLDS_START)
+_CHANGE_LOCK: Final = meta_key("changing holds")
+"""Each change locks this key, so that no hold ends while another one takes over what it has kept."""
+
+log = logging.getLogger("shardforge.garbage")
+
+Rows = dict[str, Hold]
+
+
+class Holds:
+    """The holds of the cluster."""
+
+    def __init__(self, coordinator: Coordinator, clock: Clock) -> None:
+        self._coordinator = coordinator
+        self._clock = clock
+        self.ended: list[Callable[[], None]] = []
+        """These are called when `oldest` has a later answer. Only the controller notices other processes' changes."""
+        self._answered = INFINITY
+
+    async def rows(self) -> Rows:
+        """The holds that are in force, by their names."""
+        return await transact(self._coordinator, _read)
+
+    async def oldest(self, otherwise: Timestamp) -> Timestamp:
+        """Versions that readers from here on need are kept."""
+        oldest = _oldest((await self.rows()).values())
+        self._answered = min(self._answered, oldest)
+        return otherwise if oldest == INFINITY else oldest
+
+    async def begin(self, name: str, seconds: float) -> Timestamp:
+        """Keep all versions for so long; return the timestamp from which on they are kept."""
+        await self._change(name, lambda _, now: self._hold(now, now, seconds, versions=True))
+        return await self._coordinator.oracle.next()  # whoever removes something later than this has seen the row
+
+    async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
+        """Let a hold last so long from now on, and keep less. Raises QueryError 55000 when that is gone already."""
+
+        def renewed(rows: Rows, now: Timestamp) -> Hold:
+            if not keeps(rows, timestamp, versions=versions):
+                hint = "It was not heard of for too long. Begin another one."
+                raise QueryError("what was kept for the backup is not kept any more", "55000", hint=hint)
+            return self._hold(timestamp, now, seconds, versions=versions)
+
+        await self._change(name, renewed)
+
+    async def release(self, name: str) -> None:
+        """End a hold, if it is there."""
+        await self._change(name, lambda *_: None)
+
+    async def run(self) -> None:
+        """At the controller: end the holds that nobody renews, until cancelled."""
+        while True:
+            await self._clock.sleep(LOOK_SECONDS)
+            leader = self._coordinator.router.shard_of(HOLDS_START).leader
+            if leader is None:
+                continue
+            try:  # a transaction would draw timestamps in an idle cluster
+                stored = mvcc.scan(leader.replica.engine, HOLDS_START, _HOLDS_END, INFINITY)
+                rows = {_name_of(key): decode_hold(value) for key, _, value in stored}
+                self._notice(rows)
+                for name, hold in rows.items():
+                    if self._coordinator.oracle.has_expired(hold.renewed, hold.expires_us):
+                        log.warning("the hold of old versions for backup %s has expired", name)
+                        await self._change(name, partial(_unless_renewed, name, hold))
+            except DatabaseError as error:
+                log.debug("expired holds stay for now: %s", error)
+
+    def _hold(self, timestamp: Timestamp, now: Timestamp, seconds: float, *, versions: bool) -> Hold:
+        return Hold(timestamp, self._coordinator.oracle.expiry_us(now, seconds), versions, now)
+
+    async def _change(self, name: str, decide: Callable[[Rows, Timestamp], Hold | None]) -> None:
+        """Store the hold that `decide` makes of the present holds and time; None removes it."""
+
+        async def write(transaction: Transaction) -> Rows:
+            await lock_holds(transaction)
+            transaction.begin_statement()
+            rows = await _read(transaction)
+            hold = decide(rows, await transaction.read_timestamp())
+            if rows.pop(name, None) != hold:
+                await write_hold(transaction, name, hold)
+            return rows if hold is None else rows | {name: hold}
+
+        self._notice(await transact(self._coordinator, write))
+
+    def _notice(self, rows: Rows) -> None:
+        if _oldest(rows.values()) > self._answered:
+            self._answered = INFINITY
+            for listener in self.ended:
+                listener()
+
+
+async def lock_holds(transaction: Transaction) -> None:
+    """Let no other transaction change a hold."""
+    await transaction.lock([_CHANGE_LOCK], LockStrength.UPDATE, WaitPolicy.BLOCK)
+
+
+async def write_hold(transaction: Transaction, name: str, hold: Hold | None) -> None:
+    """Store a hold, after `lock_holds`; None removes it."""
+    key = meta_key("hold", name)
+    await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+    if hold is None:
+        transaction.delete(key)
+    else:
+        transaction.put(key, msgspec.msgpack.encode(hold))
+
+
+def keeps(rows: Rows, timestamp: Timestamp, *, versions: bool) -> bool:
+    """Whether all versions from a timestamp on are kept, or at least the keys of the rows deleted after it."""
+    return any(hold.timestamp <= timestamp and (hold.versions or not versions) for hold in rows.values())
+
+
+def _oldest(holds: Iterable[Hold]) -> Timestamp:
+    return min((hold.timestamp for hold in holds if hold.versions), default=INFINITY)
+
+
+def _unless_renewed(name: str, expired: Hold, rows: Rows, _: Timestamp) -> Hold | None:
+    return None if rows.get(name) == expired else rows.get(name)
+
+
+def _name_of(key: bytes) -> str:
+    return key[len(HOLDS_START) + 1 : -2].decode()
+
+
+async def _read(transaction: Transaction) -> Rows:
+    chunks = transaction.scan(HOLDS_START, _HOLDS_END)
+    return {_name_of(key): decode_hold(value) async for chunk in chunks for key, value in chunk}
