@@ -50,7 +50,7 @@ async def ask(port: int, options: argparse.Namespace) -> None:
     await node.start()
     await node.sessions.serving()
     assert node.services is not None, "started"
-    access = node.services.access
+    access = node.services.client
     network = access.network
 
     async def processor_times() -> tuple[float, float]:

@@ -17,7 +17,7 @@ async def map_of(store: Store) -> ShardMap:
     """The map as a new controller finds it."""
     node, clock = store.host.node, SystemClock()
     leaders = ShardLeaders(store.services, Calls(node, NoPeers(), lambda: node), Inline())
-    shards = ShardMap(ControllerTerm(store, clock), store.access, clock, leaders, lambda _: node)
+    shards = ShardMap(ControllerTerm(store, clock), store.client, clock, leaders, lambda _: node)
     await shards.load()
     return shards
 

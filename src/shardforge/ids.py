@@ -4,7 +4,7 @@ A *node* is one running server. A *shard* is a half-open span of the key space w
 a *replica* is a shard's copy on a node. No other words (range, region, tablet) name these.
 """
 
-from typing import Final, NewType
+from typing import Final, NewType, TypeAlias
 
 NodeId = NewType("NodeId", int)
 """A node of the cluster; 1 or more, never reused."""
@@ -16,10 +16,13 @@ TableId = NewType("TableId", int)
 """A relation (table, index, sequence, view) of the catalog; equals its PostgreSQL oid."""
 
 TxnId = NewType("TxnId", int)
-"""A transaction, unique in the cluster: its process's start number in the high bits, a counter below."""
+"""A transaction, unique in the cluster: its process's incarnation in the high bits, a counter below."""
 
 Timestamp = NewType("Timestamp", int)
 """A point in commit order, drawn from the oracle; 1 or more. 0 is before everything."""
+
+Bounds: TypeAlias = tuple[bytes, bytes]
+"""The first key of a span, and the key at which it ends."""
 
 META_SHARD = ShardId(0)
 INFINITY = Timestamp(2**63 - 1)
@@ -36,10 +39,10 @@ def node_of_session(process_id: int) -> NodeId:
 
 
 COUNTER_BITS: Final = 42
-STARTS_MAX: Final = (1 << 20) - 1
-"""Start numbers begin at 1 again after this one, so that a transaction's id stays a small integer in compiled code."""
+INCARNATIONS_MAX: Final = (1 << 20) - 1
+"""Incarnations begin at 1 again after this one, so that a transaction's id stays a small integer in compiled code."""
 
 
-def start_of(txn: int) -> int:
-    """The start number of the process that runs a transaction."""
+def incarnation_of(txn: int) -> int:
+    """The incarnation of the process that runs a transaction."""
     return txn >> COUNTER_BITS

@@ -26,7 +26,7 @@ from shardforge.shard import client, command
 from shardforge.shard.calls import Method
 from shardforge.shard.leader import messages
 from shardforge.shard.ledger import Ledger
-from shardforge.shard.oracle.horizon import Hold
+from shardforge.shard.oracle.horizon import ProtectedTimestamp
 from shardforge.shard.snapshot import transfer
 from shardforge.sql.catalog import descriptors, named_objects
 from shardforge.sql.catalog.replication.slots import Slot
@@ -36,7 +36,17 @@ from tests.paths import ROOT
 RECORDED = ROOT / "src" / "shardforge" / "sim" / "previous_forms.json"
 AS_BYTES = (CANCEL, client.LOCATE, messages.METHOD, transfer.METHOD, transfer.PRESENT)
 """Methods that have no `Method`."""
-STORED = (command.Intent, command.Record, command.Applied, Ledger, Member, ClusterKey, ShardRow, Hold, Slot)
+STORED = (
+    command.Intent,
+    command.Record,
+    command.Applied,
+    Ledger,
+    Member,
+    ClusterKey,
+    ShardRow,
+    ProtectedTimestamp,
+    Slot,
+)
 
 
 def methods() -> dict[str, Method[Any, Any]]:

@@ -80,14 +80,14 @@ async def both(session: Session, sql: str, monkeypatch: pytest.MonkeyPatch) -> t
     """The answers with and without the short way."""
     short = await run(session, sql)
     with monkeypatch.context() as patched:
-        patched.setattr(at_once.AtOnce, "rows_now", lambda *_: None)
+        patched.setattr(at_once.AtOnce, "try_rows", lambda *_: None)
         return short, await run(session, sql)
 
 
 @pytest.mark.parametrize("sharding", SHARDING)
 def test_the_short_way_leads_to_the_same_rows(sharding: str, monkeypatch: pytest.MonkeyPatch) -> None:
     taken = []
-    read = at_once.AtOnce.rows_now
+    read = at_once.AtOnce.try_rows
 
     def counted(self: at_once.AtOnce, *arguments: object) -> object:
         found = read(self, *arguments)  # type: ignore[arg-type]
@@ -113,7 +113,7 @@ def test_the_short_way_leads_to_the_same_rows(sharding: str, monkeypatch: pytest
                 if number % 25 == 20:
                     await run(session, choice.choice(("COMMIT", "ROLLBACK")))
 
-    monkeypatch.setattr(at_once.AtOnce, "rows_now", counted)
+    monkeypatch.setattr(at_once.AtOnce, "try_rows", counted)
     asyncio.run(main())
     assert sum(taken) > 50, "most queries went the other way"
 

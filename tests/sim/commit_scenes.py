@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.shard.leader.messages import CommitAll, Decide, Finish, Inquire, Mark, TxnCall, Unlock
-from shardforge.shard.leader.reclaim import LIVING, ROLL_CALL
-from shardforge.shard.oracle.messages import Draw
+from shardforge.shard.leader.messages import Decide, Finish, Inquire, OnePhaseCommit, Prewrite, TxnCall, Unlock
+from shardforge.shard.leader.reclaim import LIVING, LOCK_RECLAIM
+from shardforge.shard.oracle.messages import Allocate
 from tests.sim.scenes import Cluster, Held, SceneClient, boundary_of, run_scene, until
 
 CLIENT = 4
@@ -52,7 +52,7 @@ class Stage:
         return self.cluster.hold(call, sender=CLIENT, **how)
 
     def hold_timestamp(self, node: int, **how: object) -> Held:
-        return self.cluster.hold(Draw, sender=node, when=lambda parcel: parcel.call.count, **how)
+        return self.cluster.hold(Allocate, sender=node, when=lambda parcel: parcel.call.count, **how)
 
     async def start(self, held: Held, *statements: str) -> asyncio.Task[str]:
         """Let the client run until a message is held back."""
@@ -70,9 +70,9 @@ class Stage:
         self.hold(Finish, count=None)
         await self.client.run(*self.both)
 
-    async def miss_roll_call(self, shard: int) -> None:
+    async def miss_reclaim(self, shard: int) -> None:
         """Node 1 begins to lead a shard, and does not reach the client's node."""
-        held = self.cluster.hold(ROLL_CALL, to=CLIENT, count=None)
+        held = self.cluster.hold(LOCK_RECLAIM, to=CLIENT, count=None)
         await self.cluster.lead(shard, 1)
         await until(lambda: held.time_out() or self.cluster[1].services.leaders.led[shard].open)
         held.drop()
@@ -173,7 +173,7 @@ async def a_new_leader_has_yet_to_apply_a_commit(s: Stage) -> None:
 
 
 async def _a_snapshot_begins_before_a_mark(s: Stage, leader: int, unmarked: int, marked: int) -> None:
-    held = s.hold(Mark, to=leader)
+    held = s.hold(Prewrite, to=leader)
     commit = await s.start(held, *s.both)
     await s.other.run(SNAPSHOT, read(unmarked))
     held.release()
@@ -190,7 +190,7 @@ async def a_snapshot_begins_before_the_anchor_is_marked(s: Stage) -> None:
 
 
 async def a_copy_of_a_mark_comes_after_the_timestamp(s: Stage) -> None:
-    mark, decision = s.hold(Mark, to=2), s.hold(Decide)
+    mark, decision = s.hold(Prewrite, to=2), s.hold(Decide)
     commit = await s.start(mark, *s.both)
     mark.time_out()
     await decision.caught()
@@ -234,7 +234,7 @@ async def two_insert_what_the_other_has_found_absent(s: Stage) -> None:
 
 async def a_child_loses_its_lock_on_a_parent_in_another_shard(s: Stage) -> None:
     await s.client.run(CHILDREN, "BEGIN", f"INSERT INTO child VALUES ({s.a}, {s.b})")
-    await s.miss_roll_call(2)
+    await s.miss_reclaim(2)
     await s.other.run(f"DELETE FROM t WHERE id = {s.b}")
     await s.client.outcome("COMMIT")
     assert await s.other.value(ORPHANS) == 0
@@ -242,7 +242,7 @@ async def a_child_loses_its_lock_on_a_parent_in_another_shard(s: Stage) -> None:
 
 async def a_transaction_without_writes_loses_its_lock(s: Stage) -> None:
     await s.client.run("BEGIN", f"{read(s.a)} FOR UPDATE")
-    await s.miss_roll_call(1)
+    await s.miss_reclaim(1)
     await s.other.run(add(s.a))
     assert await s.client.outcome("COMMIT") == "40001"
 
@@ -254,12 +254,12 @@ async def a_child_is_newer_than_the_snapshot_of_a_delete(s: Stage) -> None:
     assert await s.other.value(ORPHANS) == 0
 
 
-# ---- locks and roll calls (R4, R6) -------------------------------------------------------------------
+# ---- locks and reclaims (R4, R6) -------------------------------------------------------------------
 
 
 async def _lose_a_to_the_other(s: Stage, locking: str) -> None:
     await s.client.run("BEGIN", locking)
-    await s.miss_roll_call(1)
+    await s.miss_reclaim(1)
     await s.other.run(add(s.a))
 
 
@@ -289,13 +289,13 @@ async def a_lock_is_lost_while_the_leader_draws_the_timestamp(s: Stage) -> None:
 
 async def a_parent_gets_a_child_while_its_delete_has_no_lock(s: Stage) -> None:
     await s.client.run(CHILDREN, "BEGIN", f"DELETE FROM t WHERE id = {s.b}")
-    await s.miss_roll_call(2)
+    await s.miss_reclaim(2)
     await s.other.run(f"INSERT INTO child VALUES ({s.a}, {s.b})")
     await s.client.outcome("COMMIT")
     assert await s.other.value(ORPHANS) == 0
 
 
-async def a_grant_comes_after_the_next_roll_call(s: Stage) -> None:
+async def a_grant_comes_after_the_next_reclaim(s: Stage) -> None:
     row, held = s.cluster.ids_in(1)[-1], s.hold(TxnCall, answers=True)
     await s.other.run(f"DELETE FROM t WHERE id = {row}")
     first = await s.start(held, f"INSERT INTO t VALUES ({row})")
@@ -331,7 +331,7 @@ async def _the_first_copy_comes_after_the_record_has_gone(s: Stage, held: Held) 
 
 
 async def a_commit_comes_again_to_the_same_tenure(s: Stage) -> None:
-    held = s.hold(CommitAll)
+    held = s.hold(OnePhaseCommit)
     commit = await s.start(held, add(s.a))
     held.time_out()
     await commit
@@ -339,7 +339,7 @@ async def a_commit_comes_again_to_the_same_tenure(s: Stage) -> None:
 
 
 async def a_commit_comes_again_to_a_later_tenure(s: Stage) -> None:
-    held = s.hold(CommitAll)
+    held = s.hold(OnePhaseCommit)
     commit = await s.start(held, add(s.a))
     await s.cluster.lead(1, 1)
     await commit
@@ -348,9 +348,9 @@ async def a_commit_comes_again_to_a_later_tenure(s: Stage) -> None:
 
 
 async def a_commit_loses_its_answer_and_then_its_locks(s: Stage) -> None:
-    held = s.hold(CommitAll, answers=True)
+    held = s.hold(OnePhaseCommit, answers=True)
     commit = await s.start(held, add(s.a))
-    await s.miss_roll_call(1)
+    await s.miss_reclaim(1)
     held.drop()
     await s.expect(await commit == "ok", s.a)
 
@@ -391,10 +391,10 @@ async def a_decision_comes_right_behind_a_split(s: Stage) -> None:
     split = asyncio.create_task(s.cluster.split(1, boundary_of(s.a)))
     await until(lambda: s.cluster[2].services.leaders._reshaping)
     s.cluster.world.slow.clear()
-    roll_calls = s.cluster.hold(ROLL_CALL, to=CLIENT, count=None)
+    reclaims = s.cluster.hold(LOCK_RECLAIM, to=CLIENT, count=None)
     held.release()
     await asyncio.wait({commit}, timeout=0.3)
-    roll_calls.release()
+    reclaims.release()
     await asyncio.gather(split, commit)
     assert await s.other.value("SELECT sum(n) FROM t") == 2
 
@@ -416,7 +416,7 @@ async def _a_check_is_added_after_the_writer_has_died(s: Stage, held: Held) -> N
 
 async def a_commit_arrives_after_its_process_has_died(s: Stage) -> None:
     await s.client.run(NOTES)
-    await _a_check_is_added_after_the_writer_has_died(s, s.hold(CommitAll, to=3))
+    await _a_check_is_added_after_the_writer_has_died(s, s.hold(OnePhaseCommit, to=3))
 
 
 async def a_commit_waits_for_its_timestamp_while_its_process_dies(s: Stage) -> None:
@@ -431,7 +431,7 @@ async def a_commit_waits_for_its_timestamp_while_its_process_dies(s: Stage) -> N
 async def a_lost_lock_lets_in_a_duplicate(stage: Stage, how: str = "") -> None:
     await stage.other.run(f"CREATE TABLE numbers (n int UNIQUE {how})")
     await stage.client.run("BEGIN", add(stage.a))
-    await stage.miss_roll_call(1)
+    await stage.miss_reclaim(1)
     await stage.other.run("BEGIN", add(stage.a), "INSERT INTO numbers VALUES (1)", "COMMIT")
     assert await stage.client.outcome("INSERT INTO numbers VALUES (1)", "COMMIT") == "40001"
     await stage.client.run("ROLLBACK", "BEGIN", add(stage.a))
@@ -443,14 +443,14 @@ async def a_lost_lock_lets_in_a_deferred_duplicate(stage: Stage) -> None:
 
 
 async def a_commit_finds_a_shard_without_a_leader(stage: Stage) -> None:
-    held = stage.hold(Mark, to=3, count=None)
+    held = stage.hold(Prewrite, to=3, count=None)
     assert await stage.client.outcome(*stage.both) == "40001"
     held.drop()
     assert await stage.other.value("SELECT sum(n) FROM t") == 0
 
 
 async def a_commit_of_unknown_outcome_was_never_received(stage: Stage) -> None:
-    commits, questions = stage.hold(CommitAll), stage.hold(Inquire, count=None)
+    commits, questions = stage.hold(OnePhaseCommit), stage.hold(Inquire, count=None)
     outcome = await stage.start(commits, add(stage.a))
     await stage.cluster.lead(1, 1)
     assert await outcome == "40003"

@@ -4,7 +4,7 @@
         client = await cluster.session(2)
         await client.run("CREATE TABLE t (id int PRIMARY KEY)")
         await cluster.lead(1, 3)
-        held = cluster.hold(CommitAll, answers=True)
+        held = cluster.hold(OnePhaseCommit, answers=True)
         insert = client.start(f"INSERT INTO t VALUES ({cluster.ids_in(1)[0]})")
         await held.caught()
         await cluster.crash(3)
@@ -169,7 +169,7 @@ class Cluster:
         return [key for key in range(1000) if span.start <= boundary_of(key) < span.end]
 
     async def lead(self, shard: int, node: int) -> None:
-        """Let a voter lead a shard. Its roll call is over at the return, unless the scene keeps it from ending."""
+        """Let a voter lead a shard. Its reclaim is over at the return, unless the scene keeps it from ending."""
 
         def arrived() -> bool:
             if (leader := self.leader_of(shard)) not in (0, node):

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from shardforge.shard.leader.messages import CommitAll
+from shardforge.shard.leader.messages import OnePhaseCommit
 from shardforge.sim.run import simulate
 from shardforge.sql.session.cluster.advisory_client import ADVISORY, AdvisoryClient
 from shardforge.sql.session.cluster.advisory_table import AdvisoryTable
@@ -128,7 +128,7 @@ async def a_lock_stays_until_its_commit_is_decided(cluster: Cluster) -> None:
     one, other = await cluster.session(2), await cluster.session(3)
     pid = await one.value("SELECT pg_backend_pid()")
     await one.run("CREATE TABLE t (id int PRIMARY KEY)", "BEGIN", "SELECT pg_advisory_xact_lock(1)")
-    commit = cluster.hold(CommitAll, count=None)
+    commit = cluster.hold(OnePhaseCommit, count=None)
     committing = one.start("INSERT INTO t VALUES (1)", "COMMIT")
     await commit.caught()
     await other.run(f"SELECT pg_cancel_backend({pid})")
@@ -171,7 +171,7 @@ MUTANTS = {
         a_grant_of_a_former_controller_is_void,
         (AdvisoryClient._receive, "(message.term, sender) == (self._term, self._controller) and ", ""),
     ),
-    "one roll call a term": (
+    "one reclaim a term": (
         the_controller_joins_again_within_its_term,
         (
             AdvisoryClient._receive,

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from shardforge.shard.oracle.messages import Draw, Renew
+from shardforge.shard.oracle.messages import Allocate, Renew
 from shardforge.sql.catalog.sharing import journal, notes
 from shardforge.sql.catalog.sharing.notes import RELEASE, REQUEST, Notes
 from shardforge.sql.catalog.sharing.peers import Peers
@@ -111,7 +111,7 @@ async def a_process_joins_when_all_others_have_just_granted_a_lock(cluster):
 async def a_process_joins_while_another_hears_nothing_from_the_controller(cluster):
     _, two, _ = await clients_with_table(cluster)
     await two.run("BEGIN", UNIQUE)
-    news = [cluster.hold(call, sender=2, count=None) for call in (Draw, Renew)]
+    news = [cluster.hold(call, sender=2, count=None) for call in (Allocate, Renew)]
     restart = asyncio.create_task(cluster.restart(3))
     await asyncio.wait({restart}, timeout=1.5)
     assert not restart.done() or cluster[3].store.membership.start in cluster[2].store.membership.roster

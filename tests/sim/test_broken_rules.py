@@ -17,7 +17,7 @@ from shardforge.backup.recovery import restore
 from shardforge.errors import DatabaseError
 from shardforge.raft.state import Raft
 from shardforge.shard.client import Shard
-from shardforge.shard.leader.messages import CommitAll
+from shardforge.shard.leader.messages import OnePhaseCommit
 from shardforge.shard.lease import Lease
 from shardforge.sim.clients import REFUSED, rows_of
 from shardforge.sim.cluster import MAX_STALENESS_MS
@@ -56,7 +56,7 @@ async def a_leader_is_replaced_unawares(s: Stage) -> None:
 
 
 async def a_commit_is_lost_with_its_leader(s: Stage) -> None:
-    commit = await s.start(s.hold(CommitAll), add(s.a))
+    commit = await s.start(s.hold(OnePhaseCommit), add(s.a))
     await s.cluster.crash(2)
     assert await commit == "ok"
     await s.expect(1, s.a)
@@ -164,7 +164,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "bounded readers that accept any age": (a_follower_falls_behind, patch.object(Past, "_age_us_max", lambda _: None)),
     "reading where versions were collected": (
         a_snapshot_at_a_follower_outlives_its_versions,
-        patch.object(FollowedShard, "kept_from", 0),
+        patch.object(FollowedShard, "gc_threshold", 0),
     ),
     "a backup that does not wait for commits under way": (
         a_backup_meets_an_intent,

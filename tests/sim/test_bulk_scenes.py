@@ -15,7 +15,7 @@ from shardforge.backup.plan import Selection
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
 from shardforge.shard.command import Commit, Ingest, Piece, PrepareFile
-from shardforge.shard.leader.messages import Close, Decide, Finish, IntentsIn, Mark, Order, Stream, Unmark
+from shardforge.shard.leader.messages import Close, Decide, Finish, IntentsIn, Order, Prewrite, Stream, Unmark
 from shardforge.shard.leader.stored import Measure, ReadPortion
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import encoding, jobs, sources
@@ -97,7 +97,7 @@ async def check_rows(cluster: Cluster, table: str = "t") -> None:
     await until(lambda: not stored(cluster, b"if"))
 
 
-@pytest.mark.parametrize("kind", [Mark, Piece, *slow(Stream, Unmark, PrepareFile, Finish)])
+@pytest.mark.parametrize("kind", [Prewrite, Piece, *slow(Stream, Unmark, PrepareFile, Finish)])
 @given_by(on_four_nodes)
 async def test_a_copy_beside_other_rows_outlives_a_leader(cluster: Cluster, *, kind: type) -> None:
     await (await cluster.session(1)).run("INSERT INTO t VALUES (0, 0)")
@@ -151,7 +151,7 @@ async def test_a_file_is_linked_once_however_often_its_calls_come(cluster: Clust
     await check_rows(cluster)
 
 
-@pytest.mark.parametrize("kind", [Stream, *slow(IntentsIn, Mark)])
+@pytest.mark.parametrize("kind", [Stream, *slow(IntentsIn, Prewrite)])
 @given_by(on_four_nodes)
 async def test_a_large_transaction_outlives_a_leader(cluster: Cluster, *, kind: type) -> None:
     client, held = await cluster.session(BARE), held_at(cluster, kind, answers=True)
@@ -264,7 +264,7 @@ async def test_a_dropped_table_stays_until_a_hold_of_any_node_ends(cluster: Clus
 @pytest.mark.slow
 @given_by(on_four_nodes)
 async def test_work_without_a_worker_makes_no_call_for_each_row(cluster: Cluster, *, statement: str) -> None:
-    client, access, rows = await cluster.session(BARE), cluster[BARE].services.access, 2000
+    client, access, rows = await cluster.session(BARE), cluster[BARE].services.client, 2000
     await client.run(FILL.replace(str(ROWS), str(rows)))
     before = access.calls
     await client.run(statement)
@@ -281,7 +281,7 @@ async def test_a_copy_beside_other_rows_makes_no_call_for_each_row(
 ) -> None:
     monkeypatch.undo()
     monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
-    client, access, rows = await cluster.session(BARE), cluster[BARE].services.access, 1000
+    client, access, rows = await cluster.session(BARE), cluster[BARE].services.client, 1000
     await client.run(FILL, "CREATE TABLE child (id serial PRIMARY KEY, name text UNIQUE, parent int REFERENCES t)")
     lines, before = "".join(f"name {row}\t{row % ROWS + 1}\n" for row in range(rows)), access.calls
     await copied(cluster.direct(BARE), "COPY child (name, parent) FROM STDIN", lines)

@@ -9,7 +9,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.server import sessions
 from shardforge.shard.leader.messages import ReadKeys
-from shardforge.shard.oracle.messages import Draw
+from shardforge.shard.oracle.messages import Allocate
 from shardforge.sim.run import simulate
 from shardforge.sql.catalog.sharing import readability
 from shardforge.sql.catalog.sharing.notes import RELEASE
@@ -89,7 +89,7 @@ async def ddl_commits_while_a_snapshot_is_asked_for(cluster):
     two, three = await changer_and_user(cluster)
     await two.run(*MOVE)
     await three.run("BEGIN ISOLATION LEVEL SERIALIZABLE")
-    asked = cluster.hold(Draw, sender=3)
+    asked = cluster.hold(Allocate, sender=3)
     total = await begin(three.value("SELECT sum(balance) FROM acct"))
     await commit_unannounced(cluster, two)
     asked.release()
@@ -99,7 +99,7 @@ async def ddl_commits_while_a_snapshot_is_asked_for(cluster):
 async def ddl_commits_while_a_snapshot_is_on_its_way(cluster):
     two, three = await changer_and_user(cluster)
     await two.run("BEGIN", *REPLACE)
-    drawn = cluster.hold(Draw, sender=3, answers=True)
+    drawn = cluster.hold(Allocate, sender=3, answers=True)
     both = await begin(three.rows("SELECT n, f() FROM t"))
     await two.run("COMMIT")
     drawn.release()
@@ -265,7 +265,7 @@ MUTANTS = {
     "definitions are committed without a mark": (a_row_is_read_before_the_announcement, UNMARKED),
     "fast paths overlook the mark": (
         a_row_is_read_before_the_announcement,
-        (Session.run_now, " or self.instance.catalog.is_marked()", ""),
+        (Session.try_run, " or self.instance.catalog.is_marked()", ""),
     ),
     "names are missed under the mark": (
         a_new_table_is_named_before_the_announcement,

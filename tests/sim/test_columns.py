@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from shardforge.config import Config
-from shardforge.node.incarnation import ServingTerm
+from shardforge.node.incarnation import Incarnation
 from shardforge.sql.columnar import database, keeper, sharing
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.txn.feeds import change_watcher
@@ -25,12 +25,12 @@ FIRST, FURTHER = 3, 4
 @pytest.fixture(autouse=True)
 def one_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two of the nodes share their copy, and a small result travels as a large one does."""
-    begin = ServingTerm.begin
+    begin = Incarnation.begin
 
     def begun(services, *others):
         return begin(services, *others[:-1], FIRST if services.host.node == FURTHER else None)
 
-    monkeypatch.setattr(ServingTerm, "begin", begun)
+    monkeypatch.setattr(Incarnation, "begin", begun)
     monkeypatch.setattr(change_watcher, "HINTS_MAX", ROWS // 2)
     monkeypatch.setattr(keeper, "AHEAD_ROWS", 100)
     monkeypatch.setattr(database, "BATCH_ROWS", 100)

@@ -19,7 +19,7 @@ from shardforge.shard.leader import commits, endings, locking, reclaim, validati
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import Patience
+from shardforge.shard.leader.messages import LockWaitPolicy
 from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.ledger import Ledger
@@ -46,14 +46,14 @@ async def _commit_if_unchanged(transaction: Transaction) -> None:
     locks = transaction.row_locks
     before, locks.shards = locks.shards, {}
     for key, held in list(locks.held.items()):
-        _, (version, _) = await locks.take(transaction, key, held.strength, Patience.ALWAYS)
+        _, (version, _) = await locks.take(transaction, key, held.strength, LockWaitPolicy.ALWAYS)
         if version != held.version:
             locks.shards.update(before)
     await COMMIT(transaction)
 
 
-async def _count_in_memory(leader: Leader, starts: list[int], roll: int) -> None:
-    leader.replica.ledger = leader.replica.ledger.joined(Ledger(missed=dict.fromkeys(starts, roll)))
+async def _count_in_memory(leader: Leader, starts: list[int], lock_epoch: int) -> None:
+    leader.replica.ledger = leader.replica.ledger.joined(Ledger(missed=dict.fromkeys(starts, lock_epoch)))
 
 
 def _fork_without_records(files: MemoryFiles, division: Division, engine: MemoryEngine) -> Any:
@@ -67,7 +67,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "newest reads do not wait": (
         scenes.a_read_without_a_timestamp_meets_an_intent,
-        mutated(Leader.newest_now, "self.pending.by_key.get(key)", "None"),
+        mutated(Leader.try_newest, "self.pending.by_key.get(key)", "None"),
     ),
     "newest timestamps are forgotten": (
         scenes.a_short_scan_at_the_leader_follows_a_commit,
@@ -108,7 +108,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "commits without marks go on": (
         scenes.a_reader_takes_the_marks_of_a_silent_process,
-        mutated(Orphans._ask, "roll = await leader.oracle.next()", "return leader.pending.clear()"),
+        mutated(Orphans._ask, "lock_epoch = await leader.oracle.next()", "return leader.pending.clear()"),
         mutated(commits._decide, *WITHOUT_A_MARK),
     ),
     "any term accepted": (
@@ -120,12 +120,12 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
         mutated(
             CommitProcess._attempt,
             "self._prepared = True",
-            "self._prepared = await self._check(checks, rolls, INFINITY)",
+            "self._prepared = await self._check(checks, lock_epochs, INFINITY)",
         ),
     ),
     "absent rows are not checked": (
         scenes.two_insert_what_the_other_has_found_absent,
-        mutated(validation._key_changed, "return since <", "return leader.version_now(key, since)[1] and since <"),
+        mutated(validation._key_changed, "return since <", "return leader.try_version(key, since)[1] and since <"),
     ),
     "locked rows not checked": (
         scenes.a_child_loses_its_lock_on_a_parent_in_another_shard,
@@ -141,7 +141,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "lost locks not checked": (
         scenes.a_writer_loses_its_lock,
-        mutated(validation.check_locks, "not leader.stands(txn, roll)", "False"),
+        mutated(validation.check_locks, "not leader.stands(txn, lock_epoch)", "False"),
     ),
     "locks checked too early": (
         scenes.a_lock_is_lost_while_the_leader_draws_the_timestamp,
@@ -153,18 +153,20 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "stronger locks forget the weaker": (
         scenes.a_lost_lock_is_made_stronger,
-        mutated(RowLocks.enter, "self.shards.get(", "self.present().get(", "roll < known", "roll < INFINITY"),
+        mutated(
+            RowLocks.enter, "self.shards.get(", "self.present().get(", "lock_epoch < known", "lock_epoch < INFINITY"
+        ),
     ),
     "older locks accepted": (
         scenes.a_lost_lock_is_claimed_at_the_next_leader,
         mutated(reclaim._take_office, "Miss(Timestamp(0), (), ())", "Miss(0, (), list(replica.ledger.missed))"),
     ),
-    "roll calls are not logged": (
+    "reclaims are not logged": (
         scenes.a_lost_lock_is_claimed_at_the_next_leader,
         patch.object(reclaim, "count_missed", _count_in_memory),
     ),
     "late locks accepted": (
-        scenes.a_grant_comes_after_the_next_roll_call,
+        scenes.a_grant_comes_after_the_next_reclaim,
         mutated(Shard.retire, "settle(sent, MOVED)", "pass"),
         mutated(RowLocks.take, " and not shard.retired", ""),
     ),
@@ -205,7 +207,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "a dead process still heard": (
         scenes.a_commit_arrives_after_its_process_has_died,
-        mutated(Leaders._takes, "start_of(call.txn) in self.oracle.members", "True"),
+        mutated(Leaders._takes, "incarnation_of(call.txn) in self.oracle.members", "True"),
         mutated(Leader.stands, *NO_ROSTER),
     ),
     "waiting calls of the dead go on": (

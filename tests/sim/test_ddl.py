@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 
-from shardforge.shard.leader.messages import CommitAll
+from shardforge.shard.leader.messages import OnePhaseCommit
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.purge import BUILDING
 from shardforge.sql.catalog.sharing import journal
@@ -182,7 +182,7 @@ async def test_a_cancelled_commit_is_published_all_the_same(cluster):
     one, two, three = await clients_with_table(cluster)
     pid = await two.value("SELECT pg_backend_pid()")
     await two.run("BEGIN", "ALTER TABLE t ADD m int")
-    held = cluster.hold(CommitAll, sender=2, answers=True, count=None)
+    held = cluster.hold(OnePhaseCommit, sender=2, answers=True, count=None)
     commit = await waiting(two.start("COMMIT"))
     await one.run(f"SELECT pg_cancel_backend({pid})")
     assert await commit == "40003"

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from shardforge.errors import ConsensusError, DatabaseError
-from shardforge.node.incarnation import ServingTerm
+from shardforge.node.incarnation import Incarnation
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
@@ -146,7 +146,7 @@ def test_a_minority_reads_the_past_and_writes_nothing() -> None:
             assert (await failure(past, sql)).sqlstate == "25006"
         connected = await cluster.session(3)
         for replica in cluster[3].host.replicas:  # as when the node is back, and what was removed meanwhile arrives
-            replica.kept_from = stale.standby.follower.timestamp + 1
+            replica.gc_threshold = stale.standby.follower.timestamp + 1
         assert [(await failure(past, sql)).sqlstate for sql in reads] == ["72000"] * 2
         cluster.heal()
         await until(lambda: stale.standby is None)
@@ -184,7 +184,7 @@ def test_a_term_ends_though_the_node_stops_amid_its_end(monkeypatch: pytest.Monk
         async def slowly() -> None:
             steps.append("begun")
             await asyncio.sleep(1)
-            await ServingTerm.end(term)
+            await Incarnation.end(term)
             steps.append("ended")
 
         monkeypatch.setattr(term, "end", slowly)
@@ -197,9 +197,9 @@ def test_a_term_ends_though_the_node_stops_amid_its_end(monkeypatch: pytest.Monk
 
 
 def test_a_failure_to_begin_is_told_and_the_next_attempt_serves(monkeypatch: pytest.MonkeyPatch) -> None:
-    begin, failures = ServingTerm.begin, [ZeroDivisionError("unforeseen")]
+    begin, failures = Incarnation.begin, [ZeroDivisionError("unforeseen")]
 
-    async def failing(*arguments: object, **options: object) -> ServingTerm:
+    async def failing(*arguments: object, **options: object) -> Incarnation:
         if failures:
             raise failures.pop()
         return await begin(*arguments, **options)
@@ -209,6 +209,6 @@ def test_a_failure_to_begin_is_told_and_the_next_attempt_serves(monkeypatch: pyt
             await cluster[1].serving.first_term()
         await (await cluster.session(1)).run(*TABLE)
 
-    monkeypatch.setattr(ServingTerm, "begin", failing)
+    monkeypatch.setattr(Incarnation, "begin", failing)
     with pytest.raises(RuntimeError, match="could not serve"):
         run_scene(scene, nodes=1)

@@ -9,7 +9,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.server.pgwire import frontend
 from shardforge.shard.leader.leader import lost_locks
-from shardforge.shard.leader.messages import CommitAll
+from shardforge.shard.leader.messages import OnePhaseCommit
 from shardforge.sim.driver import message
 from shardforge.sql.session.repetition import REPETITIONS_MAX
 from shardforge.txn.transaction import Transaction
@@ -32,16 +32,16 @@ def query(text: str) -> bytes:
 
 
 @pytest.mark.parametrize("way", ["simple", "extended", "direct"])
-def test_a_lock_that_a_roll_call_has_lost_costs_the_client_nothing(way: str) -> None:
+def test_a_lock_that_a_reclaim_has_lost_costs_the_client_nothing(way: str) -> None:
     async def scene(s: Stage) -> None:
-        text, node, commit = f"{add(s.a)} RETURNING n", s.cluster[CLIENT], s.hold(CommitAll)
+        text, node, commit = f"{add(s.a)} RETURNING n", s.cluster[CLIENT], s.hold(OnePhaseCommit)
         if way == "direct":
             answer = node.begin(node.session().execute(text))
         else:
             sent = query(text) if way == "simple" else executed(text) + SYNC
             answer = asyncio.create_task(s.client.driver._answer(sent))
         await commit.caught()
-        await s.miss_roll_call(1)
+        await s.miss_reclaim(1)
         await s.other.run(add(s.a, 10))
         commit.drop()
         assert await answer == ([(11,)], "UPDATE 1")

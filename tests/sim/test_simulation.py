@@ -84,7 +84,7 @@ def test_no_process_takes_part_in_most_messages(monkeypatch: pytest.MonkeyPatch)
     assert not measured.violations
     load = measured.phases[-1]
     assert load.transactions > 100
-    assert load.busiest("Draw") == (load.controller, 0.5)
+    assert load.busiest("Allocate") == (load.controller, 0.5)
     assert load.busiest()[1] < 0.25
 
 

@@ -15,17 +15,17 @@ CANCELED = "57014"
 
 @pytest.mark.interpreted
 def test_bind_and_execute_share_one_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    bind_now = Extended.bind_now
+    try_bind = Extended.try_bind
 
     async def slowly(self: Extended, body: bytes) -> None:
         await asyncio.sleep(0.3)
-        bind_now(self, body)
+        try_bind(self, body)
 
     async def scene(cluster: Cluster) -> None:
         client = await cluster.session(1)
         await client.run("SET statement_timeout = 500")
         await client.rows("SELECT pg_sleep($1::float)", 0.3)
-        monkeypatch.setattr(Extended, "bind_now", lambda *_: False)
+        monkeypatch.setattr(Extended, "try_bind", lambda *_: False)
         monkeypatch.setattr(Extended, "bind", slowly)
         await client.rows("SELECT pg_sleep($1::float)", 0.1)
         began = now()

@@ -13,7 +13,7 @@ import msgspec
 
 from shardforge.backup.plan import Selection
 from shardforge.ids import Timestamp
-from shardforge.shard.oracle.horizon import Hold
+from shardforge.shard.oracle.horizon import ProtectedTimestamp
 from shardforge.shard.oracle.timeline import Segment, Timeline
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.feeds.protected_timestamps import OF_SLOT
@@ -41,7 +41,7 @@ class PlaceState(NamedTuple):
     continuous: bool
 
 
-def backups_in(holds: Mapping[str, Hold], timeline: Timeline) -> list[PlaceState]:
+def backups_in(holds: Mapping[str, ProtectedTimestamp], timeline: Timeline) -> list[PlaceState]:
     """The places that the cluster keeps something for."""
     found = []
     for place in sorted({re.split("[+=]", name)[0] for name in holds if not name.startswith(OF_SLOT)}):

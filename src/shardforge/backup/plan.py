@@ -139,7 +139,7 @@ class Planner:
         rows, tables, positions = [], [], {}
         for database, found in self._made:
             new = numbers.descriptor(found)
-            require_version(self._catalog.coordinator.access.host.gate, new)
+            require_version(self._catalog.coordinator.client.host.gate, new)
             rows.append(codec.encode_row(numbers.of(database), new))
             if isinstance(found, Table) and isinstance(new, Table):
                 tables.append((found, new))

@@ -14,12 +14,11 @@ from datetime import datetime
 from shardforge.backup.archive import Archive, Backup, File, chain, moments, timeline_of
 from shardforge.backup.blocks import Block
 from shardforge.errors import QueryError, StorageError
-from shardforge.ids import Timestamp
+from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
 from shardforge.storage import mvcc
 from shardforge.txn.feeds.history import PAIRS_A_TURN
 
-Span = tuple[bytes, bytes]
 Rows = list[tuple[bytes, bytes]]
 Versions = dict[bytes, bytes | None]
 """Rows by their keys, in order; None: it is deleted."""
@@ -76,7 +75,7 @@ class State:
         """The share of the data for `rows` that has been read."""
         return sum(run.done_bytes for run in self._runs) / (sum(run.wanted_bytes for run in self._runs) or 1)
 
-    async def rows(self, spans: Sequence[Span], behind: bytes = b"") -> AsyncGenerator[Rows, None]:
+    async def rows(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Rows, None]:
         """(key, value) of the rows in these spans, which are in order and apart; only keys after `behind`."""
         left = [(max(start, behind + b"\x00") if behind else start, end) for start, end in spans if end > behind]
         fronts = [_Front(run.read(left)) for run in self._runs]
@@ -149,7 +148,7 @@ class _Run:
             self._indexes[name] = (await self._archive.index(name, file.size)).blocks
         return name, self._indexes[name]
 
-    async def read(self, spans: Sequence[Span]) -> AsyncGenerator[Versions, None]:
+    async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
         """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
         edges = [mvcc.history_span(start, end) for start, end in spans]
         ends = [end for _, end in edges]
@@ -182,7 +181,7 @@ class _Run:
                 task.cancel()
 
 
-def _inside(rows: Versions, spans: Sequence[Span]) -> Versions:
+def _inside(rows: Versions, spans: Sequence[Bounds]) -> Versions:
     """The rows whose keys are in the spans."""
     keys = list(rows)
     at = bisect_right(spans, (keys[0], b"\xff" * 16)) - 1

@@ -50,7 +50,7 @@ class LinkReport(msgspec.Struct, frozen=True, array_like=True):
     distrusted: list[NodeId] = []
     """The nodes to which the link is cut, or on probation."""
     ended: int = 0
-    """The start number of its process, if that serves no more because the node is excluded."""
+    """The incarnation of its process, if that serves no more because the node is excluded."""
 
     @property
     def tells_of_trouble(self) -> bool:

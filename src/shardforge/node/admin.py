@@ -84,7 +84,7 @@ class Operations:
 
     async def status(self) -> dict[str, Any]:
         """The status document, by the controller where there is one."""
-        serving = self._peering.leading_node()
+        serving = self._peering.controller_node()
         if serving is not None and serving != self._host.node:
             try:
                 answer = await self._calls.to(serving, STATUS, b"")
@@ -101,32 +101,32 @@ class Operations:
 
     async def locks(self) -> dict[str, Any]:
         """Report the holder and the waiters of each lock. Raises DatabaseError."""
-        answer = await self._calls.to_serving(LOCKS, b"")
+        answer = await self._calls.to_controller(LOCKS, b"")
         return cast("dict[str, Any]", json.loads(answer))
 
     async def leave(self, node: NodeId) -> None:
         """Have a node drained; it has left when `status` has it no more. Raises DatabaseError."""
-        await self._calls.to_serving(LEAVE, node)
+        await self._calls.to_controller(LEAVE, node)
 
     async def decommission(self, node: NodeId) -> None:
         """Do without a node that will not come back. Raises DatabaseError."""
-        await self._calls.to_serving(DECOMMISSION, node)
+        await self._calls.to_controller(DECOMMISSION, node)
 
     async def split(self, shard: ShardId, at: bytes) -> ShardId:
         """Split a shard at a key, or where it balances (no key); the new shard. Raises DatabaseError."""
-        return await self._calls.to_serving(SPLIT, (shard, at))
+        return await self._calls.to_controller(SPLIT, (shard, at))
 
     async def merge(self, shard: ShardId) -> ShardId:
         """Make the next shard a part of one; which that was. Raises DatabaseError."""
-        return await self._calls.to_serving(MERGE, shard)
+        return await self._calls.to_controller(MERGE, shard)
 
     async def move(self, shard: ShardId, source: NodeId, target: NodeId) -> None:
         """Give one replica of a shard another home; return when it has. Raises DatabaseError."""
-        await self._calls.to_serving(MOVE, (shard, source, target))
+        await self._calls.to_controller(MOVE, (shard, source, target))
 
     async def scatter(self, database: str, schema: str, table: str) -> tuple[int, int]:
         """Have all shards, or those of a table ("" is all), made even: moves, transfers. Raises DatabaseError."""
-        return await self._calls.to_serving(SCATTER, (database, schema, table))
+        return await self._calls.to_controller(SCATTER, (database, schema, table))
 
     def leader_of(self, shard: ShardId) -> NodeId | None:
         """The leader of a shard, as the controller knows it. Raises QueryError 42704, ConsensusError."""
@@ -140,7 +140,7 @@ class Operations:
 
         Unless it is the controller, it knows only whether they have leaders and voters.
         """
-        serving = self._peering.leading_node()
+        serving = self._peering.controller_node()
         if self._controller() is not None or serving is None:
             return counts(self._own_status(serving))
         book = self._peering.book

@@ -98,7 +98,7 @@ class NodeAgent:
             nodes = [(NodeId(node), address) for node, address in zip(known.members, known.addresses, strict=False)]
             observers = [NodeId(node) for node in known.observers]
             self.learn(AddressBook(0, NodeId(0), nodes, observers))
-        self.calls = Calls(host.node, host.detours, self.leading_node)
+        self.calls = Calls(host.node, host.detours, self.controller_node)
         """How this node asks others, and itself."""
         self.link_watch = LinkWatch(services, lambda: self.book.observers)
         self.calls.answer(REPORT, self._on_report)
@@ -170,7 +170,7 @@ class NodeAgent:
                 self._written = state
             self.version, self.gate.version = state, state.version
 
-    def leading_node(self) -> NodeId | None:
+    def controller_node(self) -> NodeId | None:
         """The controller, as far as this node knows: the meta shard's leader, or the node that asked last."""
         meta = self._host.find_meta()
         if meta is not None and self._host.node in meta.members.voters:

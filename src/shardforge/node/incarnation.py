@@ -59,7 +59,7 @@ def _columnar(
     return ColumnarQueries(copy, instance.telemetry, keeper.run(), CopyService(copy, catalog, store.membership).run())
 
 
-class ServingTerm:
+class Incarnation:
     """One membership. Made by `begin`."""
 
     def __init__(
@@ -86,7 +86,7 @@ class ServingTerm:
         set_log_level: Callable[[str], None],
         started_us: int,
         machine: NodeId | None,
-    ) -> ServingTerm:
+    ) -> Incarnation:
         """Wait until a controller admits this node, and load the catalog. `machine`: see `Member`."""
         config = live.now
         host, store = services.host, await join_store(services, config)

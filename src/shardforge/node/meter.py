@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from shardforge.cluster.usage import ProcessUse, ShardUse
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Clock
-from shardforge.shard.leader.request_rate import Load
+from shardforge.shard.leader.request_rate import RequestRate
 
 WINDOW_NS = 900_000_000
 
@@ -22,9 +22,9 @@ class Meter:
         self._node = node
         self._clock = clock
         self._since, self._busy = clock.monotonic_ns(), clock.busy_ns()
-        self._loads: Mapping[ShardId, Load] = {}
+        self._loads: Mapping[ShardId, RequestRate] = {}
 
-    def read(self, loads: Mapping[ShardId, Load]) -> None:
+    def read(self, loads: Mapping[ShardId, RequestRate]) -> None:
         """Bring the figures up to date with the loads of the shards that are led here."""
         lasting = {shard: load for shard, load in loads.items() if self._loads.get(shard) is load}
         passed = self._clock.monotonic_ns() - self._since
@@ -39,7 +39,7 @@ class Meter:
         for load in loads.values():
             load.restart()
 
-    def _use(self, load: Load, seconds: float) -> ShardUse:
+    def _use(self, load: RequestRate, seconds: float) -> ShardUse:
         remote = sum(load.callers.values())
         total = max(load.requests, remote)  # requests are counted by a sample, and not all calls have a key
         senders = {**load.callers, self._node: total - remote}

@@ -192,7 +192,7 @@ class NodeMetrics:
             "clock_offset_seconds": offset_us / 1e6,
             "clock_wrong": int(is_far(offset_us)),
             "silent_nodes": known.silent,
-            "read_only": int(self._peering.leading_node() is None),
+            "read_only": int(self._peering.controller_node() is None),
             "under_replicated_shards": known.under_replicated,
             "unavailable_shards": known.unavailable,
         }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
-from shardforge.node.incarnation import ServingTerm
+from shardforge.node.incarnation import Incarnation
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
@@ -20,7 +20,7 @@ Figures: TypeAlias = tuple[tuple[str, str], dict[str, float]]
 """The database and the name of a slot or a subscription, and its values."""
 
 
-def replication_metrics(term: ServingTerm | None) -> dict[str, Labelled]:
+def replication_metrics(term: Incarnation | None) -> dict[str, Labelled]:
     """All of them, by name."""
     metrics = {}
     for kind, read in (("slot", _slots), ("subscription", _subscriptions)):

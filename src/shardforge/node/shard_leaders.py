@@ -16,7 +16,7 @@ from shardforge.raft.confchange import ConfChange
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.calls import NOTHING, A, Calls, Method, R
-from shardforge.shard.command import Absorb, Begin, Merge, Outcome, Seal, Split
+from shardforge.shard.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.replica import Replica
@@ -49,7 +49,7 @@ CATCH_UP = Method("catch-up", tuple[ShardId, int], NOTHING, 1.0)
 SPARE = Method("spare-replica", tuple[ShardId, NodeId], int, 2.0)
 SURVEY = Method("survey", ShardId, Balance, 60.0)
 HALVE = Method("halve", ShardId, bytes, 2.0)
-ORDER = Method("reshape.order", tuple[ShardId, Begin | Seal | Absorb | Merge], ShardDescriptor, 2.0)
+ORDER = Method("reshape.order", tuple[ShardId, BeginMerge | Seal | Absorb | Merge], ShardDescriptor, 2.0)
 CUT = Method("reshape.cut", tuple[ShardId, int, bytes, ShardId], ShardDescriptor, 60.0)
 SEAL = Method("reshape.seal", tuple[ShardId, int, int], Merge, LOADS_SECONDS + 1)
 PAGE = Method("reshape.page", tuple[ShardId, int, bytes], list[Pair], 2.0)
@@ -202,17 +202,17 @@ class ShardLeaders:
         async with self._leader(shard).loads_paused(LOADS_SECONDS):
             sealed = await self._order((shard, Seal(attempt, sealed=True)))
         replica = self._led(shard)
-        return Merge(attempt, shard, sealed.span, epoch, replica.kept_from, sealed.absorbed, replica.ledger)
+        return Merge(attempt, shard, sealed.span, epoch, replica.gc_threshold, sealed.absorbed, replica.ledger)
 
-    async def _order(self, asked: tuple[ShardId, Begin | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
+    async def _order(self, asked: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
         """Apply a command, also in a sealed shard; what the shard is then."""
         shard, command = asked
         replica = self._led(shard)
-        if isinstance(command, Begin | Absorb):
+        if isinstance(command, BeginMerge | Absorb):
             done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
             replica.propose(command, partial(settle, done))
             outcome = await done
-        elif command.serving_term != replica.state.serving_term:
+        elif command.merge_attempt != replica.state.merge_attempt:
             outcome = Outcome.REFUSED  # the log would refuse it too, but the tenure would end for nothing
         elif isinstance(command, Seal) and command.sealed == replica.sealed:
             outcome = Outcome.APPLIED
@@ -226,7 +226,7 @@ class ShardLeaders:
         """The next pairs of a shard's engine. With an attempt's number, the shard must be sealed for that attempt."""
         shard, attempt, at = asked
         replica = self._led(shard)
-        if attempt and not (replica.sealed and replica.state.serving_term == attempt):
+        if attempt and not (replica.sealed and replica.state.merge_attempt == attempt):
             raise ConsensusError(f"shard {shard} is not sealed any more", hint="Try again.")
         span, state = replica.descriptor.span, replica.engine.snapshot()
         spans = [(max(start, at), end) for start, end in sorted(mvcc.everything_of(span.start, span.end)) if at < end]

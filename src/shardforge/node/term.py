@@ -25,7 +25,7 @@ from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders, Supervisor
-from shardforge.node.incarnation import ServingTerm
+from shardforge.node.incarnation import Incarnation
 from shardforge.node.keyring import Keyring
 from shardforge.node.leadership import hand_over
 from shardforge.node.shard_leaders import ShardLeaders
@@ -89,7 +89,7 @@ class TermRunner:
     ) -> None:
         """It starts and stops the `services`. `settings` bound what its controllers move."""
         self.services = services
-        self.term: ServingTerm | None = None
+        self.term: Incarnation | None = None
         """The present term; None while this node joins."""
         self.following = StaleReads(
             live,
@@ -99,11 +99,11 @@ class TermRunner:
             randomness,
             logs.set_level,
             started_us,
-            peering.leading_node,
+            peering.controller_node,
             sessions.end_sessions,
         )
         self._begin = partial(
-            ServingTerm.begin,
+            Incarnation.begin,
             services,
             live,
             clock,
@@ -188,7 +188,7 @@ class TermRunner:
             await self._links.changed.wait(LOOK_SECONDS)
         self._links.note_end(0)
 
-    async def _begin_unless_excluded(self) -> ServingTerm | None:
+    async def _begin_unless_excluded(self) -> Incarnation | None:
         """A new process calls all others, so behind a cut it would never be ready."""
 
         async def begin() -> None:
@@ -237,7 +237,7 @@ class TermRunner:
         if self._closing is not None and not self._closing.done():
             await asyncio.shield(self._closing)
 
-    async def _close(self, term: ServingTerm, why: str) -> None:
+    async def _close(self, term: Incarnation, why: str) -> None:
         await self._sessions.end_term(
             TransactionError(f"terminating connection because {why}", "57P01", hint="Connect again, to any node.")
         )

@@ -6,7 +6,7 @@ every replica, and every replay after a crash, comes to the same batch and the s
 A command that names the term of its pending commits is refused in an entry of any other term (rule R1): the leader
 that checked it is not the one that ordered it. In a shard that was split, one with a key outside the span is
 refused as well: it was meant for what is another shard by then. Within a Run of an old log, a command names the
-Run's `serving_term` instead.
+Run's `merge_attempt` instead.
 PURE.
 """
 
@@ -28,7 +28,7 @@ from shardforge.shard.command import (
     Absorb,
     Applied,
     Assemble,
-    Begin,
+    BeginMerge,
     Clear,
     Collect,
     Command,
@@ -109,16 +109,16 @@ class Application:
         "cleared",
         "divided",
         "files",
+        "gc_threshold",
         "has_pieces",
-        "kept_from",
         "ledger",
+        "merge_attempt",
         "merged",
         "number",
         "promised",
         "refused",
         "removed",
         "sealed",
-        "serving_term",
         "shard",
         "versions",
     )
@@ -147,7 +147,7 @@ class Application:
         self._reader = reader
         self._prepared = prepared
         self._term = self._named = term
-        self.serving_term, self.number, self.refused = before.serving_term, before.number, before.refused
+        self.merge_attempt, self.number, self.refused = before.merge_attempt, before.number, before.refused
         self._intents: dict[bytes, bytes | None] = {}
         self._records: dict[tuple[bytes, TxnId], bytes | None] = {}
         self.batch: list[Write] = []
@@ -161,8 +161,8 @@ class Application:
         """The fragments that the engine may write ahead."""
         self.assembled: list[tuple[bytes, bytes]] = []
         """Keys whose new value may be a stub in `versions`, each with the engine's key that was written ahead for."""
-        self.kept_from = Timestamp(0)
-        """The new value of `mvcc.kept_from`, if this entry changes it."""
+        self.gc_threshold = Timestamp(0)
+        """The new value of `mvcc.gc_threshold`, if this entry changes it."""
         self.removed: list[Sequence[bytes]] = []
         """Engine keys that it removes from files, each list of one kind."""
         self.promised = 0
@@ -176,7 +176,7 @@ class Application:
 
     def apply(self, command: Command) -> Outcome:
         """Add the command's effect to the batch."""
-        if self.sealed and not isinstance(command, Seal | Begin | Run):
+        if self.sealed and not isinstance(command, Seal | BeginMerge | Run):
             return Outcome.REFUSED
         return _APPLY[type(command)](self, command)
 
@@ -188,7 +188,7 @@ class Application:
 
     def state(self, index: int) -> Applied:
         """The applied state as of the entry at `index`."""
-        return Applied(index, self._term, self.serving_term, self.number, self.refused)
+        return Applied(index, self._term, self.merge_attempt, self.number, self.refused)
 
     def _holds(self, writes: Sequence[KeyValue]) -> bool:
         if self._within is None:
@@ -314,8 +314,8 @@ class Application:
         self.batch.append(put_ledger(ledger))
 
     def _miss(self, command: Miss) -> Outcome:
-        ledger = self._present_ledger().joined(Ledger(missed=dict.fromkeys(command.starts, command.roll)))
-        missed = {start: roll for start, roll in ledger.missed.items() if start not in command.dead}
+        ledger = self._present_ledger().joined(Ledger(missed=dict.fromkeys(command.starts, command.lock_epoch)))
+        missed = {start: lock_epoch for start, lock_epoch in ledger.missed.items() if start not in command.dead}
         self._put_ledger(replace(ledger, missed=missed))
         return Outcome.APPLIED
 
@@ -330,9 +330,9 @@ class Application:
         # Replicas replay different parts of an old log, so only the `Miss` of a first tenure begins a ledger.
         if (horizon or further.missed) and (self.ledger is not None or self._reader.get(mvcc.LEDGER_KEY) is not None):
             self._put_ledger(self._present_ledger().joined(further))
-        if horizon > self.kept_from and horizon > mvcc.kept_from(self._reader):
-            self.kept_from = horizon
-            self.batch.append(mvcc.put_kept_from(horizon))
+        if horizon > self.gc_threshold and horizon > mvcc.gc_threshold(self._reader):
+            self.gc_threshold = horizon
+            self.batch.append(mvcc.put_gc_threshold(horizon))
 
     def _split(self, command: Split) -> Outcome:
         if self.divided is None or command.term != self._term:
@@ -341,7 +341,7 @@ class Application:
         return Outcome.APPLIED
 
     def _seal(self, command: Seal) -> Outcome:
-        if command.serving_term != self.serving_term or self.shard is None:
+        if command.merge_attempt != self.merge_attempt or self.shard is None:
             return Outcome.REFUSED
         self.sealed = command.sealed
         self.batch.append(put_description(self.shard, sealed=self.sealed))
@@ -349,7 +349,7 @@ class Application:
 
     def _absorb(self, command: Absorb) -> Outcome:
         span = command.span
-        if command.serving_term != self.serving_term or self.shard is None or span.start < self.shard.span.end:
+        if command.merge_attempt != self.merge_attempt or self.shard is None or span.start < self.shard.span.end:
             return Outcome.REFUSED
         if command.first:
             spans = mvcc.everything_of(span.start, span.end)
@@ -360,14 +360,14 @@ class Application:
 
     def _merge(self, command: Merge) -> Outcome:
         shard = self.shard
-        if command.serving_term != self.serving_term or shard is None or command.epoch != shard.epoch + 1:
+        if command.merge_attempt != self.merge_attempt or shard is None or command.epoch != shard.epoch + 1:
             return Outcome.REFUSED
         if shard.span.end != command.span.start:
             return Outcome.REFUSED
         self.shard = merged(shard, command)
         self._within = self.shard.span
         self.merged = True
-        self._keep_from(command.kept_from, command.ledger or Ledger(command.kept_from))
+        self._keep_from(command.gc_threshold, command.ledger or Ledger(command.gc_threshold))
         self.batch.append(put_description(self.shard))
         return Outcome.APPLIED
 
@@ -428,18 +428,18 @@ class Application:
             yield_point()
         return sliced.joined(found)
 
-    def _begin(self, command: Begin) -> Outcome:
-        if command.serving_term < self.serving_term:
+    def _begin(self, command: BeginMerge) -> Outcome:
+        if command.merge_attempt < self.merge_attempt:
             return Outcome.REFUSED
-        if command.serving_term > self.serving_term:
-            self.serving_term, self.number, self.refused = command.serving_term, 0, ()
+        if command.merge_attempt > self.merge_attempt:
+            self.merge_attempt, self.number, self.refused = command.merge_attempt, 0, ()
         return Outcome.APPLIED
 
     def _run(self, command: Run) -> Outcome:
         """Each of the commands that was not applied before; refused as a whole when one before them is missing."""
-        if command.serving_term != self.serving_term or command.first > self.number + 1:
+        if command.merge_attempt != self.merge_attempt or command.first > self.number + 1:
             return Outcome.REFUSED
-        self._named = self.serving_term
+        self._named = self.merge_attempt
         for one in command.commands[self.number + 1 - command.first :]:
             self.number += 1
             if self.apply(one) is not Outcome.APPLIED:
@@ -476,7 +476,7 @@ _APPLY: dict[type[Any], Callable[[Application, Any], Outcome]] = {
     Window: Application._window,
     Clear: Application._clear,
     Split: Application._split,
-    Begin: Application._begin,
+    BeginMerge: Application._begin,
     Seal: Application._seal,
     Absorb: Application._absorb,
     Merge: Application._merge,

@@ -7,7 +7,7 @@ Whoever calls need not care whether that is this node: then the handler runs her
     calls.answer(SPLIT, handler)             every node answers by itself; `handler` gets the tuple, and returns the id
     calls.serve(SPLIT, handler)              the controller answers; others pass the call on to it
     await calls.to(node, SPLIT, (3, b""))
-    await calls.to_serving(SPLIT, (3, b""))
+    await calls.to_controller(SPLIT, (3, b""))
 """
 
 from __future__ import annotations
@@ -43,11 +43,11 @@ class Method(NamedTuple, Generic[A, R]):
 class Calls:
     """The calls that one node makes and answers."""
 
-    def __init__(self, node: NodeId, network: Network, leading_node: Callable[[], NodeId | None]) -> None:
-        """`leading_node`: who serves, as far as this node knows."""
+    def __init__(self, node: NodeId, network: Network, controller_node: Callable[[], NodeId | None]) -> None:
+        """`controller_node`: who serves, as far as this node knows."""
         self._node = node
         self._network = network
-        self._leading_node = leading_node
+        self._controller_node = controller_node
         self._handlers: dict[str, Callable[[Any], Awaitable[Any]]] = {}
 
     def answer(self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
@@ -56,7 +56,7 @@ class Calls:
 
     def serve(self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
         """Let `handler` answer a method on the controller."""
-        self._take(method, handler, lambda argument: self.to_serving(method, argument))
+        self._take(method, handler, lambda argument: self.to_controller(method, argument))
 
     def _take(
         self, method: Method[A, R], here: Callable[[A], Awaitable[R]], asked: Callable[[A], Awaitable[R]]
@@ -74,9 +74,9 @@ class Calls:
         answer = await self._network.call(node, method.name, packed(argument), method.seconds)
         return unpacked(answer, method.gives)
 
-    async def to_serving(self, method: Method[A, R], argument: A) -> R:
+    async def to_controller(self, method: Method[A, R], argument: A) -> R:
         """Call the controller. Raises DatabaseError; ConsensusError 57P03 when there is none."""
-        serving = self._leading_node()
+        serving = self._controller_node()
         if serving is None:
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
         return await self.to(serving, method, argument)

@@ -1,8 +1,8 @@
 """The one way to a shard: call its leader. In the leader's process that is a function call, and elsewhere a message.
 
-A process knows each shard by a handle, which stands for one tenure of one leader. A new leader's roll call tells every
+A process knows each shard by a handle, which stands for one tenure of one leader. A new leader's reclaim tells every
 process of it. That retires the old handle, and ends the calls that wait for a leader which has fallen silent. A process
-that has missed a roll call, or has just begun, asks all nodes what they lead.
+that has missed a reclaim, or has just begun, asks all nodes what they lead.
 Invariant: the handles tile the key space, and a tenure never gives way to an older one.
 """
 
@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
-from shardforge.ids import NodeId, ShardId, Timestamp
+from shardforge.ids import Bounds, NodeId, ShardId, Timestamp
 from shardforge.ports import Clock, Network
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.shard.calls import pack, unpack
@@ -25,7 +25,6 @@ from shardforge.shard.leader.messages import (
     MOVED,
     WORKING,
     Answer,
-    Bounds,
     Call,
     Close,
     ClosedAt,
@@ -65,7 +64,7 @@ class Shard:
     """The handle of a shard under one leader, or of a span while no leader is known."""
 
     def __init__(
-        self, access: Access, descriptor: ShardDescriptor, age: int, node: int = 0, leader: Leader | None = None
+        self, client: ShardClient, descriptor: ShardDescriptor, age: int, node: int = 0, leader: Leader | None = None
     ) -> None:
         self.id = descriptor.id
         self.descriptor = descriptor
@@ -81,7 +80,7 @@ class Shard:
         """When the span's next leader last said that it is still finding its intents."""
         self.listeners: list[Callable[[], None]] = []
         """Each is called when it is retired."""
-        self._access = access
+        self._client = client
         self._sent: dict[asyncio.Future[bytes], None] = {}
         self._retirement = Signal()
         self._copy: ShardReader | None = None
@@ -113,10 +112,10 @@ class Shard:
         return answer if isinstance(answer, Answer) else await answer
 
     async def _by_message(self, call: Call) -> Any:
-        access = self._access
-        access.calls += 1
-        number, repeated, working = access.calls, False, False
-        heard, pause, seconds = access.now(), PAUSE_SECONDS_MIN, ANSWER_SECONDS
+        client = self._client
+        client.calls += 1
+        number, repeated, working = client.calls, False, False
+        heard, pause, seconds = client.now(), PAUSE_SECONDS_MIN, ANSWER_SECONDS
         while not self.retired:
             data = b""
             if self.tenure:
@@ -130,31 +129,31 @@ class Shard:
                     del self._sent[sent]
             working = data == WORKING
             if working:
-                heard = access.now()
+                heard = client.now()
             elif data == MOVED:
-                access.forget(self)
+                client.forget(self)
             elif data:
                 return decode(data, of_calls=False)
             elif (
-                access.now() - max(heard, self.recovering_at) > UNREACHABLE_SECONDS or access.failure(self) is not None
+                client.now() - max(heard, self.recovering_at) > UNREACHABLE_SECONDS or client.failure(self) is not None
             ):
                 raise self._unreachable()
             elif not self.retired:
-                access.search()
+                client.search()
                 await self._retirement.wait(pause)
                 repeated, pause, seconds = True, min(2 * pause, PAUSE_SECONDS_MAX), 2 * ANSWER_SECONDS
         raise MovedError
 
     def _send(self, number: int, repeated: bool, call: Call | None, seconds: float) -> asyncio.Future[bytes]:
         body = encode((self.id, self.tenure, number, repeated, call))
-        sent = self._access.network.call(self.node, METHOD, body, seconds + len(body) / BYTES_A_SECOND)
+        sent = self._client.network.call(self.node, METHOD, body, seconds + len(body) / BYTES_A_SECOND)
         self._sent[sent] = None
         return sent
 
     def send_once(self, call: Call) -> asyncio.Future[bytes]:
         """Send a call that only reads to a leader in another process. `answer_in` has to follow."""
-        self._access.calls += 1
-        return self._send(self._access.calls, False, call, ANSWER_SECONDS)
+        self._client.calls += 1
+        return self._send(self._client.calls, False, call, ANSWER_SECONDS)
 
     def answer_in(self, sent: asyncio.Future[bytes]) -> Any:
         """The answer that `send_once` has got. None: it takes `ask`, which also explains what went wrong."""
@@ -167,7 +166,7 @@ class Shard:
             return None
 
     def _unreachable(self) -> ConsensusError:
-        failure = self._access.failure(self)
+        failure = self._client.failure(self)
         name = f"shard {self.id}" if self.descriptor.epoch else "a shard"
         return ConsensusError(
             f"{name} cannot be reached at present" if failure is None else f"{name} has stopped: {failure}",
@@ -188,7 +187,7 @@ class Shard:
             self._copied = self._offer[0]
         if timestamp > self._copied:
             return None
-        self._access.replica_reads += 1
+        self._client.replica_reads += 1
         self.unread_draws = 0
         return copy
 
@@ -197,13 +196,13 @@ class Shard:
         if not index or self.leader is not None or self.retired:
             return
         if self._copy is None or not self._copy.is_current():
-            replica = self._access.host.find(self.id)
+            replica = self._client.host.find(self.id)
             if replica is None or not replica.is_whole or replica.descriptor.epoch != self.descriptor.epoch:
                 return
             self._copy, self._copied = ShardReader(replica), 0
         if timestamp > self._offer[0]:
             self._offer = timestamp, index
-        self._access.note_read(self)
+        self._client.note_read(self)
 
     def expect(self, timestamp: int, index: int) -> None:
         """A read index has come with its timestamp, and the replica is about to apply that entry; 0 is none."""
@@ -228,7 +227,7 @@ class Shard:
 
     async def copy_at(self, timestamp: Timestamp, spans: Sequence[Bounds] = ()) -> Replica | None:
         """This node's replica, once its engine has every commit for which `Close` waits. Raises: as `ask`."""
-        replica = self._access.host.find(self.id)
+        replica = self._client.host.find(self.id)
         if replica is None:
             return None
         closed: ClosedAt = await self.ask(Close(timestamp, wait=True, spans=spans))
@@ -239,7 +238,7 @@ class Shard:
         return replica if fits and replica.is_whole and replica.applied >= closed.index else None
 
 
-class Access:
+class ShardClient:
     """One node's map of the shards and their leaders."""
 
     def __init__(self, host: Host, network: Network, nodes: Callable[[], Iterable[NodeId]], clock: Clock) -> None:

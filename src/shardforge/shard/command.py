@@ -11,7 +11,7 @@ One Raft entry carries the commands of one group commit, in order.
     Collect        versions that no reader can need any more
     Window         the bound of the timestamp oracle (meta shard)
     Split          the shard's upper part becomes a shard of its own (`split`); alone in its entry
-    Begin          an attempt to merge: what earlier ones still send is refused from here on
+    BeginMerge          an attempt to merge: what earlier ones still send is refused from here on
     Seal           nothing else changes the shard any more: it is about to become a part of another; or it is not
     Absorb         a copy of such a shard's pairs, which nobody sees yet
     Merge          what was absorbed is this shard's: its span grows
@@ -21,7 +21,7 @@ One Raft entry carries the commands of one group commit, in order.
     Link           the transaction is committed: its files are linked into the engine
     Fragment       a part of a large value, which nobody sees yet
     Assemble       a Commit, Prepare or CommitRecord, one of whose values is made of fragments
-    Miss           processes have not answered a roll call, and lost their locks (rule R6)
+    Miss           processes have not answered a reclaim, and lost their locks (rule R6)
     Enrol          the roster of processes (meta shard)
     Run            numbered commands, which only the logs of earlier releases hold
 
@@ -119,27 +119,27 @@ class Split(msgspec.Struct, frozen=True, array_like=True, tag=10):
     leader: NodeId
     """The node that proposed the split. It leads the child from the beginning, if it still leads the shard then."""
     term: int
-    serving_term: int
+    merge_attempt: int
     """The last attempt to merge that the proposer knew of. A later one refuses the split."""
 
 
-class Begin(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """An attempt to merge begins. `serving_term` numbers the attempts, here and in the other commands."""
+class BeginMerge(msgspec.Struct, frozen=True, array_like=True, tag=11):
+    """An attempt to merge begins. `merge_attempt` numbers the attempts, here and in the other commands."""
 
-    serving_term: int
+    merge_attempt: int
 
 
 class Seal(msgspec.Struct, frozen=True, array_like=True, tag=13):
     """Seals a shard, so that only another Seal changes it; or unseals it."""
 
-    serving_term: int
+    merge_attempt: int
     sealed: bool
 
 
 class Absorb(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """Pairs of the engine of the next shard, which is sealed: kept beside this one's, not seen before a Merge."""
 
-    serving_term: int
+    merge_attempt: int
     span: Span
     """The span of the absorbed shard."""
     first: bool
@@ -150,13 +150,13 @@ class Absorb(msgspec.Struct, frozen=True, array_like=True, tag=14):
 class Merge(msgspec.Struct, frozen=True, array_like=True, tag=15):
     """The next shard, all of which was absorbed, becomes a part of this one."""
 
-    serving_term: int
+    merge_attempt: int
     right: ShardId
     span: Span
     """The right one's."""
     epoch: int
     """The shard's new epoch: one more than it was."""
-    kept_from: Timestamp
+    gc_threshold: Timestamp
     """The right one's."""
     absorbed: tuple[ShardId, ...]
     """The shards that the right one had absorbed."""
@@ -260,15 +260,15 @@ Numbered: TypeAlias = (
 class Run(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """Commands numbered without gaps from `first` on. Nobody proposes it, but old logs have to be applied."""
 
-    serving_term: int
+    merge_attempt: int
     first: int
     commands: Sequence[Numbered]
 
 
 class Miss(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Processes have missed a roll call. What is noted of `dead` ones can go."""
+    """Processes have missed a reclaim. What is noted of `dead` ones can go."""
 
-    roll: Timestamp
+    lock_epoch: Timestamp
     starts: Sequence[int]
     dead: Sequence[int]
 
@@ -280,7 +280,7 @@ class Enrol(msgspec.Struct, frozen=True, array_like=True, tag=23):
     roster: Roster
 
 
-Command: TypeAlias = Numbered | Split | Begin | Run | Miss | Enrol
+Command: TypeAlias = Numbered | Split | BeginMerge | Run | Miss | Enrol
 
 
 class Intent(msgspec.Struct, frozen=True, array_like=True):
@@ -319,7 +319,7 @@ class Applied(msgspec.Struct, frozen=True, array_like=True):
 
     index: int
     term: int
-    serving_term: int = 0
+    merge_attempt: int = 0
     """The last attempt to merge."""
     number: int = 0
     """The newest command of its Runs."""

@@ -17,9 +17,10 @@ from functools import partial
 from typing import Final
 
 from shardforge.errors import DatabaseError
+from shardforge.ids import Bounds
 from shardforge.shard.full_disk import lacks_room
 from shardforge.shard.machine import StateMachine
-from shardforge.shard.replica_context import Surroundings
+from shardforge.shard.replica_context import ReplicaContext
 
 AGAIN_SECONDS: Final = 1.0
 REST: Final = 4
@@ -29,8 +30,6 @@ WORTHWHILE_BYTES: Final = 8 << 20
 MANY_KEYS: Final = 10_000
 """A scan takes milliseconds to step over so many removed keys."""
 
-Span = tuple[bytes, bytes]
-
 
 class Compactor:
     """The compactions that one replica asks for: one at a time, on a thread."""
@@ -38,24 +37,24 @@ class Compactor:
     def __init__(
         self,
         machine: StateMachine,
-        surroundings: Surroundings,
+        context: ReplicaContext,
         failed: Callable[[OSError | DatabaseError], None],
         stopped: Callable[[], None],
     ) -> None:
         """`stopped` is called when a compaction has found no room: the engine may have to be opened again."""
         self._stopped = stopped
         self._machine = machine
-        self._blocking = surroundings.blocking
-        self._clock = surroundings.clock
+        self._blocking = context.blocking
+        self._clock = context.clock
         self._failed = failed
-        self._wanted: list[Span] = []
+        self._wanted: list[Bounds] = []
         self._task: asyncio.Task[None] | None = None
         self._compacting = False
         self._rest_until_ns = 0
         self._looked = False
         self._applied = 0
         self._removed = 0
-        self._removed_spans: dict[bytes, Span] = {}
+        self._removed_spans: dict[bytes, Bounds] = {}
         """The first and the last removed key of each kind."""
 
     @property
@@ -63,7 +62,7 @@ class Compactor:
         """Whether the engine holds more than it will soon."""
         return self._task is not None and not self._task.done()
 
-    def want(self, spans: Sequence[Span]) -> None:
+    def want(self, spans: Sequence[Bounds]) -> None:
         """Have spans of the engine compacted in the background."""
         self._wanted += [span for span in spans if span not in self._wanted]
         if self._wanted and not self.busy:
@@ -106,7 +105,7 @@ class Compactor:
             self._wanted.append(span)  # another one may need less room, and make some
             await self._clock.sleep(max(AGAIN_SECONDS, REST * (now - began) / 1e9))
 
-    async def _compact(self, span: Span) -> OSError | DatabaseError | None:
+    async def _compact(self, span: Bounds) -> OSError | DatabaseError | None:
         self._compacting = True
         try:
             await self._blocking.run(partial(self._machine.engine.compact, *span))

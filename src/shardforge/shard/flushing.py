@@ -16,7 +16,7 @@ from shardforge.shard.consensus import FIRST
 from shardforge.shard.full_disk import lacks_room
 from shardforge.shard.log import ShardLog
 from shardforge.shard.machine import StateMachine
-from shardforge.shard.replica_context import Surroundings
+from shardforge.shard.replica_context import ReplicaContext
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, EngineError
 from shardforge.storage.files import is_full
@@ -37,7 +37,7 @@ class Flusher:
         self,
         machine: StateMachine,
         log: ShardLog,
-        surroundings: Surroundings,
+        context: ReplicaContext,
         spare_log: Callable[[], bool],
         cut: Callable[[], None],
         failed: Callable[[Exception], None],
@@ -45,18 +45,18 @@ class Flusher:
         """`spare_log`: whether some log is kept for others; `cut` is called when `take_cut` has something to say."""
         self._machine = machine
         self._log = log
-        self._options = surroundings.options
-        self._blocking = surroundings.blocking
+        self._options = context.options
+        self._blocking = context.blocking
         self._spare_log = spare_log
-        self._keeps_logs = surroundings.keeps_logs
+        self._keeps_logs = context.keeps_logs
         self._cut = cut
         self._stop = failed
         self._flushed = machine.applied
         self._cleared = machine.cleared
         self._bytes = 0
         self._cut_to = 0
-        self._clock = surroundings.clock
-        self._disk = surroundings.disk
+        self._clock = context.clock
+        self._disk = context.disk
         self._not_before_ns = 0
         self._task: asyncio.Task[None] | None = None
 

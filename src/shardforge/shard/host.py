@@ -27,7 +27,7 @@ from shardforge.shard.repair.reopen import Reopener
 from shardforge.shard.repair.salvage import read_everything
 from shardforge.shard.repair.scrub import Scrub
 from shardforge.shard.replica import Replica
-from shardforge.shard.replica_context import LogCounters, ReplicaOptions, Surroundings
+from shardforge.shard.replica_context import LogCounters, ReplicaContext, ReplicaOptions
 from shardforge.shard.rest import Rest
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.snapshot.rate_limit import Pace
@@ -110,7 +110,7 @@ class Host:
         self.leases_asked = 0
         self._rest = Rest(AT_REST_NS)
         self._timing = options.timing
-        self._with = Surroundings(
+        self._with = ReplicaContext(
             node,
             clock,
             blocking,

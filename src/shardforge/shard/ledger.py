@@ -14,11 +14,11 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
 
     version: int = 0
     members: dict[int, NodeId] = {}
-    """The node of each start number."""
+    """The node of each incarnation."""
     last_start: int = 0
 
     def start_at(self, node: NodeId) -> int:
-        """The start number of a node's process; 0 if it has none."""
+        """The incarnation of a node's process; 0 if it has none."""
         return next((start for start, its in self.members.items() if its == node), 0)
 
 
@@ -28,13 +28,15 @@ class Ledger(msgspec.Struct, frozen=True, array_like=True):
     collected: Timestamp = Timestamp(0)
     """Readers below it may miss versions of tables that still exist."""
     missed: dict[int, Timestamp] = {}
-    """The last roll call that each process has not answered. Its locks from before are lost (rule R6)."""
+    """The last reclaim that each process has not answered. Its locks from before are lost (rule R6)."""
     roster: Roster = Roster()
     """Only the meta shard has one."""
 
     def joined(self, other: Ledger) -> Ledger:
         """The ledger that promises no more than either."""
-        missed = {start: max(roll, self.missed.get(start, roll)) for start, roll in other.missed.items()}
+        missed = {
+            start: max(lock_epoch, self.missed.get(start, lock_epoch)) for start, lock_epoch in other.missed.items()
+        }
         return Ledger(max(self.collected, other.collected), self.missed | missed, self.roster)
 
 
@@ -44,7 +46,7 @@ _decode = msgspec.msgpack.Decoder(Ledger).decode
 def ledger_of(reader: Reader) -> Ledger:
     """The ledger in an engine. Data of earlier releases has none, and does not tell dropped tables from others."""
     data = reader.get(mvcc.LEDGER_KEY)
-    return Ledger(mvcc.kept_from(reader)) if data is None else _decode(data)
+    return Ledger(mvcc.gc_threshold(reader)) if data is None else _decode(data)
 
 
 def put_ledger(ledger: Ledger) -> Write:

@@ -23,7 +23,7 @@ from shardforge.shard.files import ShardFiles
 from shardforge.shard.full_disk import Room
 from shardforge.shard.ledger import ledger_of
 from shardforge.shard.log import ShardLog
-from shardforge.shard.replica_context import Surroundings
+from shardforge.shard.replica_context import ReplicaContext
 from shardforge.shard.snapshot.transfer import Pins
 from shardforge.shard.weights import assembles
 from shardforge.storage import mvcc
@@ -50,12 +50,12 @@ class StateMachine:
         self,
         descriptor: ShardDescriptor,
         files: ShardFiles,
-        surroundings: Surroundings,
+        context: ReplicaContext,
         opened: Opened | None = None,
     ) -> None:
         self.prepared: Prepared = nothing_prepared
         """The leader's knowledge of the intents here."""
-        self.cache = NewestCache(surroundings.cache_memory)
+        self.cache = NewestCache(context.cache_memory)
         self.gaps = Gaps()
         self.state = NOTHING_APPLIED
         """The last entry applied."""
@@ -64,21 +64,21 @@ class StateMachine:
         self._promised = 0
         """Bytes of intents' values, which are written once more when they are resolved."""
         self.files = files
-        self._with = surroundings
-        self._clock = surroundings.clock
-        self._blocking = surroundings.blocking
+        self._with = context
+        self._clock = context.clock
+        self._blocking = context.blocking
         self._released = False
         """Whether engine and log are closed. A replica that could not be opened again stays so, and is asked about."""
         self._installing = False
         self._writing_in_steps = False
-        self.room = Room(surroundings.clock, surroundings.blocking, surroundings.disk)
-        self._pins = Pins(surroundings.blocking, surroundings.options.piece_bytes)
+        self.room = Room(context.clock, context.blocking, context.disk)
+        self._pins = Pins(context.blocking, context.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
         self.engine, self._log = opened or files.open()
         self.descriptor = described(self.engine, descriptor)
         self.sealed = is_sealed(self.engine)
         """Whether nothing changes what it holds, until it is a part of another shard, or is not to be."""
-        self.kept_from = mvcc.kept_from(self.engine)
+        self.gc_threshold = mvcc.gc_threshold(self.engine)
         """Readers below it may miss what was removed, dropped tables included."""
         self.ledger = ledger_of(self.engine)
         self.collected: int = self.ledger.collected
@@ -86,7 +86,7 @@ class StateMachine:
 
     def _read_horizons(self) -> None:
         """The engine is another one."""
-        self.kept_from, self.ledger = mvcc.kept_from(self.engine), ledger_of(self.engine)
+        self.gc_threshold, self.ledger = mvcc.gc_threshold(self.engine), ledger_of(self.engine)
         self.collected = self.ledger.collected
 
     @property
@@ -217,9 +217,9 @@ class StateMachine:
         self.sealed = application.sealed
         if application.promised:
             self._promised = max(0, self._promised + application.promised)
-        if application.kept_from:
-            self.kept_from = application.kept_from
-        if application.ledger is not None or application.kept_from:
+        if application.gc_threshold:
+            self.gc_threshold = application.gc_threshold
+        if application.ledger is not None or application.gc_threshold:
             self.ledger = application.ledger or ledger_of(self.engine)
             self.collected = self.ledger.collected
         if application.merged:

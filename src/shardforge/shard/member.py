@@ -29,7 +29,7 @@ from shardforge.shard.consensus import (
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles
 from shardforge.shard.machine import Opened, StateMachine
-from shardforge.shard.replica_context import Surroundings
+from shardforge.shard.replica_context import ReplicaContext
 from shardforge.shard.snapshot.staging import SnapshotStager
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -46,25 +46,25 @@ class GroupMember(StateMachine, ABC):
         self,
         descriptor: ShardDescriptor,
         files: ShardFiles,
-        surroundings: Surroundings,
+        context: ReplicaContext,
         opened: Opened | None = None,
     ) -> None:
-        super().__init__(descriptor, files, surroundings, opened)
+        super().__init__(descriptor, files, context, opened)
         self.failure: Exception | None = None
         self._record_due = False
         self._telling: asyncio.TimerHandle | None = None
         """When the others are told what is committed."""
-        self._staging = SnapshotStager(descriptor.id, files, surroundings.blocking, surroundings.fetch)
+        self._staging = SnapshotStager(descriptor.id, files, context.blocking, context.fetch)
         state = found(self.engine, self._log, descriptor.voters)
         self.state = state
         members = membership_of(self.engine)
         self._reader = LogReader(self._log, members, state, self.pin_applied_state)
         self._node = make_node(
-            surroundings.node,
+            context.node,
             self._reader,
             state.index,
-            surroundings.options.timing,
-            random.Random(surroundings.randomness.getrandbits(64)),
+            context.options.timing,
+            random.Random(context.randomness.getrandbits(64)),
             self._now_us(),
         )
 

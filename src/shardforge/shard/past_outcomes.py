@@ -14,7 +14,7 @@ from shardforge.raft.messages import Entry, EntryKind
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
     Applied,
-    Begin,
+    BeginMerge,
     Clear,
     Collect,
     Command,
@@ -49,7 +49,7 @@ _PLAIN: Final = (
     Collect,
     Window,
     Clear,
-    Begin,
+    BeginMerge,
     Run,
     Miss,
 )
@@ -75,11 +75,11 @@ def outcomes_of(state: Engine, reached: Applied, shard: ShardDescriptor, entry: 
 
 
 def _outcome(application: Application, state: Engine, reached: Applied, command: Command) -> Outcome:
-    if isinstance(command, Begin):
-        return Outcome.APPLIED if reached.serving_term == command.serving_term else Outcome.UNKNOWN
+    if isinstance(command, BeginMerge):
+        return Outcome.APPLIED if reached.merge_attempt == command.merge_attempt else Outcome.UNKNOWN
     if isinstance(command, Run):
         has_all = command.first + len(command.commands) - 1 <= reached.number
-        return Outcome.APPLIED if has_all and reached.serving_term == command.serving_term else Outcome.UNKNOWN
+        return Outcome.APPLIED if has_all and reached.merge_attempt == command.merge_attempt else Outcome.UNKNOWN
     if not isinstance(command, CommitRecord):
         return application.apply(command)
     if application.apply(Commit(command.txn, command.timestamp, command.term, command.writes)) is Outcome.REFUSED:

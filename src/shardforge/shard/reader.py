@@ -141,7 +141,7 @@ class ShardReader:
                 deleted[key] = found.timestamp
         return deleted
 
-    def version_now(self, key: bytes, timestamp: int) -> Entry:
+    def try_version(self, key: bytes, timestamp: int) -> Entry:
         """The version in the engine as of `timestamp`."""
         entry = self._cache.get(key) or self.newest(key)
         if entry[0] <= timestamp:

@@ -49,7 +49,7 @@ from shardforge.shard.member import GroupMember
 from shardforge.shard.past_outcomes import outcomes_of
 from shardforge.shard.proposals import Done, Proposal, Proposals, Proposed
 from shardforge.shard.repair.online import Repair
-from shardforge.shard.replica_context import Surroundings
+from shardforge.shard.replica_context import ReplicaContext
 from shardforge.shard.split import Division, division
 from shardforge.shard.weights import are_ordinary, piece_bytes
 from shardforge.storage.damage import DamageError
@@ -73,10 +73,10 @@ class Replica(GroupMember):
         self,
         descriptor: ShardDescriptor,
         files: ShardFiles,
-        surroundings: Surroundings,
+        context: ReplicaContext,
         opened: Opened | None = None,
     ) -> None:
-        super().__init__(descriptor, files, surroundings, opened)
+        super().__init__(descriptor, files, context, opened)
         self.led_term = 0
         """The Raft term in which this replica serves as leader; 0 while it must not."""
         self._proposals = Proposals()
@@ -86,9 +86,9 @@ class Replica(GroupMember):
         self._closing = self._check_due = False
         self._end: asyncio.Task[None] | None = None
         self._serving_waiters: list[asyncio.Future[None]] = []
-        self._flushing = Flusher(self, self._log, surroundings, lambda: not self.alone, self._wake_pump, self.fail)
-        self.compactions = Compactor(self, surroundings, self._flushing.failed, self._check_engine_soon)
-        self.repair = Repair(self, self._log, self._reader, surroundings, self._repaired)
+        self._flushing = Flusher(self, self._log, context, lambda: not self.alone, self._wake_pump, self.fail)
+        self.compactions = Compactor(self, context, self._flushing.failed, self._check_engine_soon)
+        self.repair = Repair(self, self._log, self._reader, context, self._repaired)
 
     # ---- proposing -------------------------------------------------------------------------------
 
@@ -395,7 +395,7 @@ class Replica(GroupMember):
 
     async def _divide(self, entry: Entry) -> None:
         """Apply a Split: the child's files are whole before the parent lets go of anything."""
-        found = division(self.descriptor, self.members, entry.data, entry.term, self.state.serving_term)
+        found = division(self.descriptor, self.members, entry.data, entry.term, self.state.merge_attempt)
         if found is None or self.sealed:
             self._apply(entry)
             return

@@ -53,7 +53,7 @@ class LogCounters:
         self.sync_ns = 0
 
 
-class Surroundings(NamedTuple):
+class ReplicaContext(NamedTuple):
     """The services that all replicas of a node share."""
 
     node: NodeId

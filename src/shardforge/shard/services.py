@@ -11,26 +11,26 @@ from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.calls import Calls
-from shardforge.shard.client import Access
+from shardforge.shard.client import ShardClient
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.host import Host
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.messages import Location
 from shardforge.shard.leader.reads import RemoteFilters, read_index_for
-from shardforge.shard.leader.reclaim import LIVING, ROLL_CALL, Claim
+from shardforge.shard.leader.reclaim import LIVING, LOCK_RECLAIM, ReclaimedLock
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.oracle.messages import Draw, Join, Leave, News, Renew, Reserve
+from shardforge.shard.oracle.messages import Allocate, Join, Leave, News, Renew, Reserve
 from shardforge.shard.oracle.timekeeper import Timekeeper
 
 
-class Claimant(Protocol):
+class Reclaimer(Protocol):
     """The transactions of this node's process, as leaders ask for them."""
 
-    def claims(self, start: int, location: Location, page: int) -> tuple[list[Claim], bool]:
-        """See `ROLL_CALL`."""
+    def claims(self, start: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
+        """See `LOCK_RECLAIM`."""
         ...
 
     def living(self, txns: list[TxnId]) -> list[TxnId]:
@@ -56,21 +56,21 @@ class ShardServices:
         self.nodes = nodes
         self.clock = clock
         self.blocking = blocking
-        self.claimant: Claimant | None = None
+        self.claimant: Reclaimer | None = None
         """Set while the process is a member."""
         self._tasks = Tasks()
-        self.access = Access(host, network, nodes, clock)
+        self.client = ShardClient(host, network, nodes, clock)
         self.authority = authority = Authority(host, clock)
-        self.oracle = Oracle(authority, self.access, self._tasks)
+        self.oracle = Oracle(authority, self.client, self._tasks)
         calls = Calls(host.node, network, lambda: self.controller)
-        calls.answer(ROLL_CALL, self._on_roll_call)
+        calls.answer(LOCK_RECLAIM, self._on_reclaim)
         calls.answer(LIVING, self._on_living)
         self.timekeeper = Timekeeper(host, authority, calls, nodes, clock, self._tasks)
         self.leaders = leaders = Leaders(
-            self.access, authority, self.oracle, calls, clock, blocking, retention_us, remote_filters
+            self.client, authority, self.oracle, calls, clock, blocking, retention_us, remote_filters
         )
         self.watches = Watches(leaders)
-        leaders.handle(Draw, self._on_draw)
+        leaders.handle(Allocate, self._on_draw)
         leaders.handle(Reserve, lambda _, call: authority.reserve(call))
         leaders.handle(Join, lambda _, call: authority.join(call))
         leaders.handle(Renew, lambda _, call: authority.renew(call))
@@ -79,9 +79,9 @@ class ShardServices:
     @property
     def controller(self) -> NodeId | None:
         """The node that leads the meta shard, as far as this one has heard."""
-        return self.access.router.shard_of(META_START).node or None
+        return self.client.router.shard_of(META_START).node or None
 
-    def _on_draw(self, _meta: Leader, call: Draw) -> News | Coroutine[Any, Any, News]:
+    def _on_draw(self, _meta: Leader, call: Allocate) -> News | Coroutine[Any, Any, News]:
         news = self.authority.draw(call)
         if not call.shards or not isinstance(news, News):
             return news
@@ -89,9 +89,9 @@ class ShardServices:
         indexes = [read_index_for(call.reader, led.get(shard), tenure, timestamp) for shard, tenure in call.shards]
         return replace(news, indexes=indexes)
 
-    async def _on_roll_call(self, asked: tuple[int, Location, int]) -> tuple[list[Claim], bool]:
+    async def _on_reclaim(self, asked: tuple[int, Location, int]) -> tuple[list[ReclaimedLock], bool]:
         if asked[1].node != self.host.node:
-            self.access.learn(asked[1])  # first: what an earlier leader grants from now on is thrown away (rule R6)
+            self.client.learn(asked[1])  # first: what an earlier leader grants from now on is thrown away (rule R6)
         return ([], False) if self.claimant is None else self.claimant.claims(*asked)
 
     async def _on_living(self, txns: list[TxnId]) -> list[TxnId]:
@@ -99,7 +99,7 @@ class ShardServices:
 
     def start(self) -> None:
         """Begin the work in the background."""
-        self.access.seed(replica.descriptor for replica in self.host.live if replica.alone)
+        self.client.seed(replica.descriptor for replica in self.host.live if replica.alone)
         garbage = self.leaders.garbage
         for work in (self.authority.watch, self.timekeeper.run, self.leaders.watch, garbage.run, garbage.run_sweeps):
             _ = self._tasks.spawn(work())

@@ -38,7 +38,7 @@ class Division(NamedTuple):
     child: ShardDescriptor
     members: ConfState
     leader: NodeId
-    serving_term: int
+    merge_attempt: int
 
     @property
     def batch(self) -> list[Write]:
@@ -51,14 +51,14 @@ class Division(NamedTuple):
         return mvcc.everything_of(self.child.span.start, self.child.span.end)
 
 
-def division(shard: ShardDescriptor, members: ConfState, data: bytes, term: int, serving_term: int) -> Division | None:
+def division(shard: ShardDescriptor, members: ConfState, data: bytes, term: int, merge_attempt: int) -> Division | None:
     """The result of the Split in an entry's data; None if it is refused."""
     (command,) = decode(data)
     assert isinstance(command, Split), "told by its first bytes"
     span = shard.span
     if command.term != term or command.epoch != shard.epoch + 1 or shard.id == META_SHARD:
         return None
-    if command.serving_term != serving_term:
+    if command.merge_attempt != merge_attempt:
         return None
     if not span.start < command.at < span.end or members.voters_outgoing:
         return None
@@ -69,7 +69,7 @@ def division(shard: ShardDescriptor, members: ConfState, data: bytes, term: int,
         ShardDescriptor(command.child, high, command.epoch, replicas),
         members,
         command.leader,
-        serving_term,
+        merge_attempt,
     )
 
 
@@ -84,7 +84,7 @@ def begin(division: Division, engine: Engine, log: ShardLog) -> None:
         [
             put_description(division.child),
             mvcc.put_membership(encode_membership(division.members)),
-            mvcc.put_applied(encode_applied(Applied(FIRST, FIRST, division.serving_term))),
+            mvcc.put_applied(encode_applied(Applied(FIRST, FIRST, division.merge_attempt))),
         ]
     )
     log.reset(FIRST, FIRST)

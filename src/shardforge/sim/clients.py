@@ -24,7 +24,7 @@ LOOK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
 """How long a client waits for a node that stands still, before it tries another."""
 EXCUSE_SECONDS = 1.0
-"""A missed roll call is counted before its entry is applied, and also takes the locks that are granted in between."""
+"""A missed reclaim is counted before its entry is applied, and also takes the locks that are granted in between."""
 KEPT = 0.9
 """How often a connection is used again."""
 
@@ -103,7 +103,7 @@ class Client:
         return answer
 
     async def _watched(self, work: Callable[[Session], Awaitable[T]], session: Session) -> T:
-        """READ COMMITTED may get 40001 only if a process has missed a roll call, or a commit was aborted by force."""
+        """READ COMMITTED may get 40001 only if a process has missed a reclaim, or a commit was aborted by force."""
         watched, excuses = _WatchedSession(session), self._excuses_a_while_ago()
         try:
             return await work(cast("Session", watched))

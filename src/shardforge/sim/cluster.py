@@ -217,7 +217,7 @@ class SimNode:
     @property
     def believed(self) -> NodeId | None:
         """The controller, as far as this node knows."""
-        return None if self._peering is None else self._peering.leading_node()
+        return None if self._peering is None else self._peering.controller_node()
 
     def session(self, instance: Instance | None = None) -> Session:
         """A new session of the superuser, on a node that has an instance."""

@@ -45,7 +45,7 @@ from shardforge.versions import NEWEST, OLDEST, ClusterVersion, VersionState
 FORMAT_VERSION: Final = int(NEWEST)
 """The newest that is known. From format 4 on, a directory's format follows the cluster's version, in node.toml."""
 _SHARD_FORMAT: Final = 3
-"""A shard gets it when it is opened. In format 3, logs hold roll calls and rosters.
+"""A shard gets it when it is opened. In format 3, logs hold reclaims and rosters.
 From format 2 on, metadata.toml names the engine's folder, and logs tell where a write began."""
 _OURS: Final = frozenset(("cluster", "shards", "logs", "former", "lost+found"))
 _LEFTOVERS: Final = (".draft", ".removed")

@@ -9,7 +9,7 @@
     a                             the applied index (and whatever else the replica stores there)
     k                             the timestamp from which on readers find all that they need
     d                             the shard's span and epoch, once they are not those that it was made with
-    l                             the ledger: missed roll calls, what was collected, the roster of processes
+    l                             the ledger: missed reclaims, what was collected, the roster of processes
     m                             the membership of the shard's group
 
 The suffix is the complement of `timestamp << 1 | is_tombstone`, so that a row's bytes need no flag of
@@ -160,7 +160,7 @@ def put_description(data: bytes) -> Write:
     return _DESCRIPTION_KEY, data
 
 
-def put_kept_from(timestamp: int) -> Write:
+def put_gc_threshold(timestamp: int) -> Write:
     """The write of the timestamp below which readers may miss what was removed."""
     return _KEPT_KEY, _pack_u64(timestamp)
 
@@ -252,14 +252,14 @@ def description(reader: Reader) -> bytes | None:
     return reader.get(_DESCRIPTION_KEY)
 
 
-def kept_from(reader: Reader) -> Timestamp:
+def gc_threshold(reader: Reader) -> Timestamp:
     """Readers below it may miss what was removed; 0: nothing was."""
     data = reader.get(_KEPT_KEY)
-    return Timestamp(0) if data is None else as_kept_from(data)
+    return Timestamp(0) if data is None else as_gc_threshold(data)
 
 
-def as_kept_from(data: bytes) -> Timestamp:
-    """Decode the `kept_from` timestamp from its value in the engine."""
+def as_gc_threshold(data: bytes) -> Timestamp:
+    """Decode the `gc_threshold` timestamp from its value in the engine."""
     return Timestamp(_unpack_u64(data)[0])
 
 

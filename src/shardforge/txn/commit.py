@@ -1,7 +1,7 @@
 """COMMIT in the client's process: one object with one outcome (rules R1, R3 and R5).
 
-    one shard:    CommitAll
-    several:      Mark in all at once -> timestamp -> Check -> Decide at the anchor -> Finish
+    one shard:    OnePhaseCommit
+    several:      Prewrite in all at once -> timestamp -> Check -> Decide at the anchor -> Finish
 
 Writes that are too many for one command are streamed first. Rows that come in files are sent between the timestamp and
 the decision. Nothing that happens to the session stops an attempt.
@@ -22,19 +22,19 @@ from shardforge.scheduler.yielding import each, preemptible
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import KeyValue, Outcome
 from shardforge.shard.descriptor import Span
-from shardforge.shard.leader.commits import commit_now
+from shardforge.shard.leader.commits import try_commit
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
 from shardforge.shard.leader.messages import (
     Call,
     Check,
-    CommitAll,
     Decide,
     Decided,
     Describe,
     Found,
     Inquire,
-    Mark,
     MovedError,
+    OnePhaseCommit,
+    Prewrite,
     ReadKeys,
     Reads,
 )
@@ -42,7 +42,7 @@ from shardforge.shard.leader.validation import CHECKS_A_TURN
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command, largest_value
 from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import stream
-from shardforge.txn.row_locks import followed
+from shardforge.txn.row_locks import current_shards
 from shardforge.txn.rows import ReadSet
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ class CommitProcess:
         """The written key beside which the record is. It is chosen once."""
         self._leader: Leader | None = None
         self._timestamp = _ABORTED
-        """The timestamp of an entry without a record; see `commit_now`."""
+        """The timestamp of an entry without a record; see `try_commit`."""
         self._recorded = False
         self._prepared = False
         """Whether a shard may have intents."""
@@ -92,12 +92,12 @@ class CommitProcess:
 
     def begin(self) -> None:
         """Begin to commit."""
-        if not self._begin_here():
+        if not self._try_begin():
             _ = self._coordinator.tasks.spawn(self._run())
 
     # ---- one shard of this process, without a task -----------------------------------------------
 
-    def _begin_here(self) -> bool:
+    def _try_begin(self) -> bool:
         transaction, router = self._transaction, self._coordinator.router
         values, shards = transaction.writes.values, transaction.row_locks.shards
         if len(shards) > 1 or self._is_large():
@@ -117,7 +117,7 @@ class CommitProcess:
                 return False
         transaction.row_locks.enter(transaction, home)
         self._leader = leader
-        self._timestamp = commit_now(leader, transaction.id, shards[home], writes, reads, self._ordered_here)
+        self._timestamp = try_commit(leader, transaction.id, shards[home], writes, reads, self._ordered_here)
         if self._timestamp:
             self._anchor, transaction.marking = writes[0][0], True
         return self._timestamp > 0
@@ -187,26 +187,28 @@ class CommitProcess:
         if not transaction.marking and self._needs_streaming():
             await preemptible(stream(self._coordinator, transaction, everything=True))
         parts = self._parts()
-        rolls, home = dict(locks.present()), self._coordinator.router.shard_of(self._anchor)
-        checks = self._checks(rolls)
+        lock_epochs, home = dict(locks.present()), self._coordinator.router.shard_of(self._anchor)
+        checks = self._checks(lock_epochs)
         reads = checks[home].pop() if checks.get(home) else None
         if not checks.get(home):
             checks.pop(home, None)
-        if any(shard.retired for shard in rolls):  # others may have run amid a large transaction's work
+        if any(shard.retired for shard in lock_epochs):  # others may have run amid a large transaction's work
             return None
         txn, early, transaction.marking = transaction.id, self._is_early(home), True
         if len(parts) == 1 and not checks and parts[home] and not self._prepared:
-            return await self._decide(home, CommitAll(txn, rolls[home], self._anchor, parts[home], reads, early))
+            return await self._decide(
+                home, OnePhaseCommit(txn, lock_epochs[home], self._anchor, parts[home], reads, early)
+            )
         self._prepared = True
-        timestamp = await self._mark(parts, rolls)
-        if timestamp is None or (checks and not await self._check(checks, rolls, timestamp)):
+        timestamp = await self._mark(parts, lock_epochs)
+        if timestamp is None or (checks and not await self._check(checks, lock_epochs, timestamp)):
             return None
         streamed = transaction.streamed
         if streamed is not None and streamed.source is not None:
             staged = await stage(self._coordinator, transaction, streamed, timestamp, list(parts))
             if not staged:
                 return None
-        return await self._decide(home, Decide(txn, rolls[home], self._anchor, timestamp, reads, early))
+        return await self._decide(home, Decide(txn, lock_epochs[home], self._anchor, timestamp, reads, early))
 
     def _needs_streaming(self) -> bool:
         values = self._transaction.writes.values
@@ -220,7 +222,7 @@ class CommitProcess:
         parts: dict[Shard, list[KeyValue]] = {}
         if transaction.streamed is not None:
             self._anchor = transaction.streamed.anchor
-            parts = {shard: [] for shard in followed(router, transaction.streamed.shards)}
+            parts = {shard: [] for shard in current_shards(router, transaction.streamed.shards)}
         else:
             for write in transaction.writes.values.items():
                 parts.setdefault(router.shard_of(write[0]), []).append(write)
@@ -229,13 +231,13 @@ class CommitProcess:
             transaction.row_locks.enter(transaction, shard)
         return parts
 
-    def _checks(self, rolls: dict[Shard, Timestamp]) -> dict[Shard, list[Reads]]:
+    def _checks(self, lock_epochs: dict[Shard, Timestamp]) -> dict[Shard, list[Reads]]:
         """The shards that rule R3 asks, each with what was read there. A mark stands for the lock of a written row."""
         transaction, router = self._transaction, self._coordinator.router
         checks: dict[Shard, list[Reads]] = {}
         if self._is_large():
-            checks = {shard: [] for shard, roll in rolls.items() if roll != INFINITY}
-        elif len(rolls) > 1:
+            checks = {shard: [] for shard, lock_epoch in lock_epochs.items() if lock_epoch != INFINITY}
+        elif len(lock_epochs) > 1:
             values = transaction.writes.values
             checks = {router.shard_of(key): [] for key in transaction.locks if key not in values}
         reads, snapshot = transaction.reads, transaction.snapshot
@@ -247,31 +249,32 @@ class CommitProcess:
                     _portion(checks, shard, snapshot).spans.append((low, high))
         return checks
 
-    async def _mark(self, parts: dict[Shard, list[KeyValue]], rolls: dict[Shard, Timestamp]) -> Timestamp | None:
+    async def _mark(self, parts: dict[Shard, list[KeyValue]], lock_epochs: dict[Shard, Timestamp]) -> Timestamp | None:
         """Mark all writes, and only then draw the timestamp (rule R1)."""
         transaction, oracle = self._transaction, self._coordinator.oracle
         streamed = transaction.streamed
         if streamed is not None and streamed.source is not None:
-            shards = {shard: rolls[shard] for shard in parts}
+            shards = {shard: lock_epochs[shard] for shard in parts}
             reserved = await announce_loaded(self._coordinator, transaction, streamed, shards)
             if reserved is None:
                 return None
             self._reserved = reserved
         floor = Timestamp(max(0, self._reserved - 1))
         marks: list[tuple[Shard, Call]] = [
-            (shard, Mark(transaction.id, rolls[shard], self._anchor, writes, floor)) for shard, writes in parts.items()
+            (shard, Prewrite(transaction.id, lock_epochs[shard], self._anchor, writes, floor))
+            for shard, writes in parts.items()
         ]
         if None in await ask_all(marks):
             return None
         return max(oracle.try_next() or await oracle.next(), self._reserved)
 
     async def _check(
-        self, checks: dict[Shard, list[Reads]], rolls: dict[Shard, Timestamp], timestamp: Timestamp
+        self, checks: dict[Shard, list[Reads]], lock_epochs: dict[Shard, Timestamp], timestamp: Timestamp
     ) -> bool:
         txn = self._transaction.id
         while checks:
             calls: list[tuple[Shard, Call]] = [
-                (shard, Check(txn, rolls.get(shard, INFINITY), timestamp, reads.pop() if reads else None))
+                (shard, Check(txn, lock_epochs.get(shard, INFINITY), timestamp, reads.pop() if reads else None))
                 for shard, reads in checks.items()
             ]
             if None in await ask_all(calls):
@@ -286,7 +289,7 @@ class CommitProcess:
         if home.retired:
             return None
         if not home.tenure:  # nothing is in doubt while nobody is known to lead
-            await self._coordinator.access.ask_at(self._anchor, Describe())
+            await self._coordinator.client.ask_at(self._anchor, Describe())
             return None
         decided: Decided | None = None
         failure: DatabaseError | None = None
@@ -328,7 +331,7 @@ class CommitProcess:
         """Ask the anchor's leader. While there is none the client gets 40003, and the question stays. Raises 40003."""
         while True:
             try:
-                return await self._coordinator.access.ask_at(self._anchor, call)
+                return await self._coordinator.client.ask_at(self._anchor, call)
             except DatabaseError as error:
                 if error.sqlstate != "57P03":
                     raise unknown_outcome() from error

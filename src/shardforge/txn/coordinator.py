@@ -14,11 +14,11 @@ from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
 from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, ShardId, Timestamp, TxnId
 from shardforge.scheduler.waiting import Tasks, ended
 from shardforge.scheduler.yielding import free_later
-from shardforge.shard.client import Access, Shard, ask_all
+from shardforge.shard.client import Shard, ShardClient, ask_all
 from shardforge.shard.command import Clear
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START
 from shardforge.shard.files import ReadOnly
-from shardforge.shard.leader.endings import finish_now
+from shardforge.shard.leader.endings import try_finish
 from shardforge.shard.leader.leader import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import Describe, Finish, Order, ReadKeys
@@ -31,7 +31,7 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.records import SpentRecords
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.row_locks import FREED_SECONDS, followed
+from shardforge.txn.row_locks import FREED_SECONDS, current_shards
 from shardforge.txn.rows import Isolation, Locked, WaitPolicy
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.transaction import Transaction
@@ -69,7 +69,7 @@ class Coordinator:
 
     def __init__(
         self,
-        access: Access,
+        client: ShardClient,
         oracle: Oracle,
         membership: Member,
         snapshots: Snapshots,
@@ -82,8 +82,8 @@ class Coordinator:
 
         `memory`: of uncommitted writes; None where nothing is written.
         """
-        self.access = access
-        self.router = access.router
+        self.client = client
+        self.router = client.router
         self.oracle = oracle
         self.membership = membership
         self.snapshots = snapshots
@@ -97,17 +97,17 @@ class Coordinator:
         self.active = 0
         self.live: dict[TxnId, Transaction] = {}
         """The transactions that some leader knows of, until their outcome is known."""
-        self.records = SpentRecords(access)
+        self.records = SpentRecords(client)
         self.tasks = Tasks()
         self._serves = membership.held
-        self._start_bits = membership.start << COUNTER_BITS
-        self._counter: int = oracle.last  # a meta shard that was salvaged may give a start number again
+        self._incarnation_bits = membership.start << COUNTER_BITS
+        self._counter: int = oracle.last  # a meta shard that was salvaged may give an incarnation again
 
     def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
         """A new transaction. Costs nothing until it reads, locks or writes."""
         self.active += 1
         self._counter = (self._counter + 1) & ((1 << COUNTER_BITS) - 1)
-        return Transaction(self, TxnId(self._start_bits | self._counter), isolation, read_only=read_only)
+        return Transaction(self, TxnId(self._incarnation_bits | self._counter), isolation, read_only=read_only)
 
     @property
     def is_alone(self) -> bool:
@@ -133,7 +133,7 @@ class Coordinator:
         """`timestamp`, if reading there is possible; `now` is a timestamp that was just given."""
         if timestamp > now:
             raise QueryError("cannot read as of a time in the future", "22023")
-        described = await self.access.ask_over([(KEY_SPACE_START, KEY_SPACE_END)], Describe())
+        described = await self.client.ask_over([(KEY_SPACE_START, KEY_SPACE_END)], Describe())
         if any(timestamp < description.collected for _, description in described):
             raise too_old()
         return timestamp
@@ -169,10 +169,10 @@ class Coordinator:
         """Whether nobody can have declared this process dead, so that it knows every definition in force."""
         return self._serves()
 
-    def newest_now(self, key: bytes) -> Entry | None:
+    def try_newest(self, key: bytes) -> Entry | None:
         """The newest committed version, if that is known without waiting."""
         leader = self.router.shard_of(key).leader
-        return leader.newest_now(key) if leader is not None and self._serves() else None
+        return leader.try_newest(key) if leader is not None and self._serves() else None
 
     def newest_timestamp(self) -> Timestamp:
         """A timestamp above every version and every mark's floor in the shards led here, at this moment; or 0."""
@@ -180,10 +180,10 @@ class Coordinator:
 
     async def newest(self, key: bytes) -> Entry:
         """The newest committed version: a strong read of one key, which needs no timestamp (rule R2)."""
-        found = self.newest_now(key)
+        found = self.try_newest(key)
         if found is not None:
             return found
-        answer = await self.access.ask_at(key, ReadKeys((key,), INFINITY))
+        answer = await self.client.ask_at(key, ReadKeys((key,), INFINITY))
         if not self._serves():
             await self.membership.wait()
         newest: Entry = answer.versions[0]
@@ -215,7 +215,7 @@ class Coordinator:
         return process.answer
 
     def forget(self, transaction: Transaction) -> None:
-        """Let go of what this process holds for a transaction. No roll call hears of it from now on."""
+        """Let go of what this process holds for a transaction. No reclaim hears of it from now on."""
         if transaction.forgotten:
             return
         transaction.forgotten = True
@@ -241,13 +241,13 @@ class Coordinator:
         txn, locks = transaction.id, transaction.row_locks
         self.forget(transaction)
         left: dict[Shard, Timestamp] = {}
-        for shard, roll in locks.present().items():
+        for shard, lock_epoch in locks.present().items():
             leader = shard.leader
             here = leader is not None and leader.open and not ahead and not locks.abandoned
             if leader is not None and here and checked:
-                here = leader.lease.held() and leader.stands(txn, roll)
-            if leader is None or not here or not finish_now(leader, txn, timestamp):
-                left[shard] = roll if checked else INFINITY
+                here = leader.lease.held() and leader.stands(txn, lock_epoch)
+            if leader is None or not here or not try_finish(leader, txn, timestamp):
+                left[shard] = lock_epoch if checked else INFINITY
         if not left:
             return
         task = self.tasks.spawn(self._finish_by_calls(left, txn, timestamp, ahead, locks.abandoned))
@@ -262,7 +262,11 @@ class Coordinator:
         """A leader that is not reached finds out by itself (`shard.leader.orphans`)."""
         while left:
             answers = await ask_all(
-                [(shard, Finish(txn, timestamp, roll, ahead, abandoned)) for shard, roll in left.items()]
+                [(shard, Finish(txn, timestamp, lock_epoch, ahead, abandoned)) for shard, lock_epoch in left.items()]
             )
-            moved = {shard: roll for (shard, roll), done in zip(left.items(), answers, strict=True) if done is None}
-            left = followed(self.router, moved)
+            moved = {
+                shard: lock_epoch
+                for (shard, lock_epoch), done in zip(left.items(), answers, strict=True)
+                if done is None
+            }
+            left = current_shards(self.router, moved)

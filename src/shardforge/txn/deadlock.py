@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import TxnId, node_of_session, start_of
+from shardforge.ids import TxnId, incarnation_of, node_of_session
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.calls import NOTHING, Method
 from shardforge.shard.leader.deadlock import Edge, choose_victim, find_cycle
@@ -137,7 +137,7 @@ class DeadlockSearch:
             if not count % _WAITERS_PER_SLICE:
                 await yield_now()
         for blocker in blockers:
-            homes = self._starts_at(node_of_session(-blocker)) if blocker < 0 else [start_of(blocker)]
+            homes = self._starts_at(node_of_session(-blocker)) if blocker < 0 else [incarnation_of(blocker)]
             found.onward.extend((start, blocker) for start in homes if start != self._membership.start)
         return found
 

@@ -11,12 +11,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.ids import Timestamp
+from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.waiting import settle
 from shardforge.shard.client import Shard
 from shardforge.shard.leader.messages import Scanned, ScanSpans
 from shardforge.shard.router import Router
-from shardforge.txn.scan import CHUNK_MAX, Chunk, Span
+from shardforge.txn.scan import CHUNK_MAX, Chunk
 
 SHARDS_MAX: Final = 16
 """So many shards are asked ahead, each for one page."""
@@ -25,7 +25,7 @@ SHARDS_MAX: Final = 16
 class LaterSpans:
     """The next spans of a scan by shard, and the rows that were fetched of them before their turn."""
 
-    def __init__(self, spans: list[Span], router: Router[Shard], timestamp: Timestamp) -> None:
+    def __init__(self, spans: list[Bounds], router: Router[Shard], timestamp: Timestamp) -> None:
         self.fetched: dict[int, tuple[Chunk, bytes]] = {}
         self._spans = spans
         self._router = router

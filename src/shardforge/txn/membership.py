@@ -35,7 +35,7 @@ A = TypeVar("A")
 R = TypeVar("R")
 
 _STARTS: Final = struct.Struct(">II")
-"""Heads each call: the start numbers of its sender, and of the process that is meant; 0 is whichever runs there."""
+"""Heads each call: the incarnations of its sender, and of the process that is meant; 0 is whichever runs there."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -51,7 +51,7 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
         try:
             given = await oracle.ask(Join(node, former))
         except ConsensusError as error:
-            if services.access.failure(services.access.router.shard_of(META_START)) is not None:
+            if services.client.failure(services.client.router.shard_of(META_START)) is not None:
                 raise
             log.debug("this process is no member yet: %s", error)
         else:
@@ -85,7 +85,7 @@ class Membership:
 
     @property
     def roster(self) -> Mapping[int, NodeId]:
-        """The node of each process, by start number, as last heard."""
+        """The node of each process, by incarnation, as last heard."""
         return self._oracle.members
 
     async def refresh(self) -> None:
@@ -158,7 +158,7 @@ class Membership:
     # ---- calls between processes -----------------------------------------------------------------
 
     def answer(self, method: Method[A, R], handler: Callable[[int, A], Awaitable[R]]) -> None:
-        """Let a handler answer a method. It gets the caller's start number, and has to bear late copies."""
+        """Let a handler answer a method. It gets the caller's incarnation, and has to bear late copies."""
         self._handlers[method.name] = handler
         self._services.network.serve(method.name, partial(self._on_call, method))
 
@@ -179,7 +179,7 @@ class Membership:
         body = _STARTS.pack(self.start, start) + packed(argument)
         sent = self._services.network.call(node, method.name, body, method.seconds)
         # The answer of a silent node is not waited for once its process is dead, or another one is the controller.
-        ends = self.listeners if start else self._services.access.router.shard_of(META_START).listeners
+        ends = self.listeners if start else self._services.client.router.shard_of(META_START).listeners
         give_up = partial(self._give_up, start, sent)
         ends.append(give_up)
         try:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardforge.ids import INFINITY, Timestamp, TxnId
+from shardforge.ids import INFINITY, Bounds, Timestamp, TxnId
 from shardforge.scheduler.yielding import ROWS, DeclinedError, yield_point
 from shardforge.shard.client import Shard
 from shardforge.shard.leader.messages import ReadKeys
@@ -15,7 +15,7 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.rows import Isolation
-from shardforge.txn.scan import UNLIMITED, Scan, Span
+from shardforge.txn.scan import UNLIMITED, Scan
 from shardforge.txn.transaction import Definitions, Transaction
 
 
@@ -60,7 +60,7 @@ class Newest(Transaction):
         within, fetched = self._within, self.fetched
         if fetched is not None and fetched[0] == key and self._coordinator.serves():
             return fetched[1][1]
-        entry = self._coordinator.newest_now(key) if within is None else within.newest_now(key)
+        entry = self._coordinator.try_newest(key) if within is None else within.try_newest(key)
         if entry is None:
             raise DeclinedError
         return entry[1]
@@ -83,7 +83,7 @@ class Newest(Transaction):
         return found
 
     def open_scan(
-        self, spans: list[Span], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
+        self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
         """A scan at the last timestamp that was given. No version is newer, and a commit under way declines it."""
         self.snapshot = self._coordinator.newest_timestamp()

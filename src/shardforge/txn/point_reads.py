@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import ROWS, each, takes_long, yield_point
-from shardforge.shard.client import Access, Shard, ask_all
+from shardforge.shard.client import Shard, ShardClient, ask_all
 from shardforge.shard.leader.messages import ReadKeys
 from shardforge.shard.reader import LargeRowError
 from shardforge.storage.damage import DamageError
@@ -19,47 +19,47 @@ if TYPE_CHECKING:
 KEYS_A_CALL: Final = 1_000
 
 
-def version_now(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:
+def try_version(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:
     """The committed version of a key at a timestamp, if that is known without waiting."""
     reader = shard.reader(timestamp)
     if reader is None or key in reader.pending.by_key:
         return None
     try:
-        return reader.version_now(key, timestamp)
+        return reader.try_version(key, timestamp)
     except (DamageError, LargeRowError):  # a call can wait for the repair, or read in slices
         return None
 
 
-async def values_at(access: Access, keys: Sequence[bytes], timestamp: Timestamp) -> list[bytes | None]:
+async def values_at(client: ShardClient, keys: Sequence[bytes], timestamp: Timestamp) -> list[bytes | None]:
     """The committed values of keys at a timestamp, in their order."""
     found: list[bytes | None] = []
     left: list[int] = []
     for key in keys:
         if len(found) % ROWS == ROWS - 1:
             yield_point()
-        shard = access.router.shard_of(key)
-        entry = version_now(shard, key, timestamp)
+        shard = client.router.shard_of(key)
+        entry = try_version(shard, key, timestamp)
         if entry is None and not left:
             takes_long()
             if await shard.catches_up(timestamp):
-                entry = version_now(shard, key, timestamp)
+                entry = try_version(shard, key, timestamp)
         if entry is None:
             left.append(len(found))
         found.append(None if entry is None else entry[1])
     for first in range(0, len(left), KEYS_A_CALL):
         takes_long()
-        await _ask_for(access, keys, timestamp, found, left[first : first + KEYS_A_CALL])
+        await _ask_for(client, keys, timestamp, found, left[first : first + KEYS_A_CALL])
     return found
 
 
 async def _ask_for(
-    access: Access, keys: Sequence[bytes], timestamp: Timestamp, found: list[bytes | None], left: list[int]
+    client: ShardClient, keys: Sequence[bytes], timestamp: Timestamp, found: list[bytes | None], left: list[int]
 ) -> None:
     """Fill in the values at these places."""
     while left:
         wanted: dict[Shard, list[int]] = {}
         for place in left:
-            wanted.setdefault(access.router.shard_of(keys[place]), []).append(place)
+            wanted.setdefault(client.router.shard_of(keys[place]), []).append(place)
         answers = await ask_all(
             [(shard, ReadKeys([keys[place] for place in places], timestamp)) for shard, places in wanted.items()]
         )
@@ -73,14 +73,14 @@ async def _ask_for(
             left += places[len(versions) :]
 
 
-async def get_many(transaction: Transaction, access: Access, keys: Sequence[bytes]) -> list[bytes | None]:
+async def get_many(transaction: Transaction, client: ShardClient, keys: Sequence[bytes]) -> list[bytes | None]:
     """The values of keys in a transaction's view, in their order."""
     if not keys:
         return []
     timestamp = transaction.snapshot or await transaction.read_timestamp()
     writes, reads, streamed = transaction.writes, transaction.reads, transaction.streamed
     if reads is None and not transaction.has_written:
-        return await values_at(access, keys, timestamp)
+        return await values_at(client, keys, timestamp)
     found: list[bytes | None] = []
     stored: list[int] = []
     intents: list[int] = []
@@ -93,7 +93,7 @@ async def get_many(transaction: Transaction, access: Access, keys: Sequence[byte
             if reads is not None:
                 reads.keys[key] = None
         found.append(own)
-    values = await values_at(access, [keys[place] for place in stored], timestamp)
+    values = await values_at(client, [keys[place] for place in stored], timestamp)
     if streamed is not None and intents:
         takes_long()
         values += await streamed.values(transaction, [keys[place] for place in intents])

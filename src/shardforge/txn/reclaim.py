@@ -1,4 +1,4 @@
-"""A process's answers to roll calls: which of its transactions live, and which locks they hold in a shard."""
+"""A process's answers to reclaims: which of its transactions live, and which locks they hold in a shard."""
 
 from __future__ import annotations
 
@@ -8,42 +8,42 @@ from typing import Final
 from shardforge.ids import ShardId, TxnId
 from shardforge.shard.descriptor import Span
 from shardforge.shard.leader.messages import Location, MovedError
-from shardforge.shard.leader.reclaim import Claim
+from shardforge.shard.leader.reclaim import ReclaimedLock
 from shardforge.txn.transaction import Transaction
 
 KEYS_A_PAGE: Final = 4_000
 """So many locks are looked at for one answer."""
 
 
-class Claims:
-    """See `Claimant`."""
+class ReclaimedLocks:
+    """See `Reclaimer`."""
 
     def __init__(self, start: int, live: dict[TxnId, Transaction]) -> None:
         self._start = start
         self._live = live
         self._begun: dict[ShardId, tuple[int, Iterator[tuple[Transaction, list[bytes]]]]] = {}
-        """The tenure that each shard's roll call is for, and the keys that are left to look at."""
+        """The tenure that each shard's reclaim is for, and the keys that are left to look at."""
 
     def living(self, txns: list[TxnId]) -> list[TxnId]:
         """See `LIVING`."""
         return [txn for txn in txns if txn in self._live]
 
-    def claims(self, start: int, location: Location, page: int) -> tuple[list[Claim], bool]:
-        """See `ROLL_CALL`. No lock in the shard is granted between two pages."""
+    def claims(self, start: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
+        """See `LOCK_RECLAIM`. No lock in the shard is granted between two pages."""
         if start != self._start:
             return [], False
         shard, span = location.descriptor.id, location.descriptor.span
         tenure, left = self._begun.pop(shard, (0, iter(()))) if page else (location.tenure, self._portions(span))
         if tenure != location.tenure:
             raise MovedError
-        claims: list[Claim] = []
+        claims: list[ReclaimedLock] = []
         looked = 0
         for transaction, keys in left:
             if transaction.id in self._live:
                 held = [(key, transaction.locks.get(key)) for key in keys if span.start <= key < span.end]
                 locks = [(key, lock.strength, lock.version) for key, lock in held if lock is not None]
-                roll = transaction.row_locks.roll_in(span)
-                claims.append(Claim(transaction.id, roll, not transaction.marking, locks))
+                lock_epoch = transaction.row_locks.roll_in(span)
+                claims.append(ReclaimedLock(transaction.id, lock_epoch, not transaction.marking, locks))
             looked += len(keys)
             if looked >= KEYS_A_PAGE:
                 self._begun[shard] = tenure, left

@@ -13,7 +13,7 @@ from typing import Final
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
 from shardforge.scheduler.waiting import Signal
-from shardforge.shard.client import Access, Shard
+from shardforge.shard.client import Shard, ShardClient
 from shardforge.shard.leader.messages import ForgetRecords
 from shardforge.shard.leader.orphans import marked_in
 
@@ -26,8 +26,8 @@ RECORDS_A_CALL: Final = 500
 class SpentRecords:
     """The records of one process's transactions that have ended."""
 
-    def __init__(self, access: Access) -> None:
-        self._access = access
+    def __init__(self, client: ShardClient) -> None:
+        self._client = client
         self._anchors: dict[TxnId, bytes] = {}
         self._shards: dict[Shard, None] = {}
         """Where these transactions may still have intents."""
@@ -52,11 +52,11 @@ class SpentRecords:
         anchors, shards = self._anchors, self._shards
         self._anchors, self._shards = {}, {}
         try:
-            marked = await marked_in(self._access, [shard.descriptor.span.bounds for shard in shards])
+            marked = await marked_in(self._client, [shard.descriptor.span.bounds for shard in shards])
             homes: dict[Shard, list[tuple[TxnId, bytes]]] = {}
             for txn, anchor in anchors.items():
                 if txn not in marked:
-                    homes.setdefault(self._access.router.shard_of(anchor), []).append((txn, anchor))
+                    homes.setdefault(self._client.router.shard_of(anchor), []).append((txn, anchor))
             for shard, records in homes.items():
                 for first in range(0, len(records), RECORDS_A_CALL):
                     some = records[first : first + RECORDS_A_CALL]
@@ -67,4 +67,4 @@ class SpentRecords:
             if anchors:
                 self._anchors.update(anchors)
                 spans = [shard.descriptor.span.bounds for shard in shards]
-                self._shards.update({part[0]: None for span in spans for part in self._access.router.shards_of(*span)})
+                self._shards.update({part[0]: None for span in spans for part in self._client.router.shards_of(*span)})

@@ -2,7 +2,7 @@
 
 Many rows of remote shards are locked in one round trip, *ahead* of their turn. They go back before the transaction
 waits for another row, or two statements that lock the same rows in the same order could deadlock.
-Invariant: a lock is noted only while its handle is not retired, so a roll call hears of all that count (rule R6).
+Invariant: a lock is noted only while its handle is not retired, so a reclaim hears of all that count (rule R6).
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from shardforge.shard.leader.messages import (
     LockFree,
     LockNext,
     LockRow,
+    LockWaitPolicy,
     MovedError,
-    Patience,
     Unlock,
 )
 from shardforge.shard.router import Router
@@ -74,7 +74,7 @@ class RowLocks:
     def __init__(self, coordinator: Coordinator, txn: TxnId) -> None:
         self.held: KeyTable[HeldLock] = KeyTable()
         self.shards: dict[Shard, Timestamp] = {}
-        """The shards that know of the transaction, each with the roll call of its oldest lock there, or INFINITY."""
+        """The shards that know of the transaction, each with the reclaim of its oldest lock there, or INFINITY."""
         self.abandoned = False
         """Whether a call was given up, and may yet arrive."""
         self._coordinator = coordinator
@@ -94,32 +94,40 @@ class RowLocks:
 
     # ---- where it is known -----------------------------------------------------------------------
 
-    def enter(self, transaction: Transaction, shard: Shard, roll: Timestamp = INFINITY) -> None:
-        """A shard is about to hear of the transaction, or has granted it something under a roll call."""
+    def enter(self, transaction: Transaction, shard: Shard, lock_epoch: Timestamp = INFINITY) -> None:
+        """A shard is about to hear of the transaction, or has granted it something under a reclaim."""
         known = self.shards.get(shard)
-        if known is None or roll < known:
-            self.shards[shard] = roll
+        if known is None or lock_epoch < known:
+            self.shards[shard] = lock_epoch
             self._coordinator.live[self._txn] = transaction
 
     def present(self) -> dict[Shard, Timestamp]:
         """`shards`, in which retired handles have given way to those of their keys."""
         for shard in self.shards:
             if shard.retired:
-                self.shards = followed(self._coordinator.router, self.shards)
+                self.shards = current_shards(self._coordinator.router, self.shards)
                 break
         return self.shards
 
     def roll_in(self, span: Span) -> Timestamp:
-        """The roll call of its oldest lock in a span."""
-        rolls = [roll for shard, roll in self.shards.items() if shard.descriptor.span.overlaps(span.start, span.end)]
-        return min(rolls, default=INFINITY)
+        """The reclaim of its oldest lock in a span."""
+        lock_epochs = [
+            lock_epoch
+            for shard, lock_epoch in self.shards.items()
+            if shard.descriptor.span.overlaps(span.start, span.end)
+        ]
+        return min(lock_epochs, default=INFINITY)
 
     async def check(self) -> None:
         """Raise 40001 unless the locks have stood until now (rule R4). Raises 57P03."""
         answers: list[object] = [None]
         while None in answers:
-            rolls = [(shard, roll) for shard, roll in self.present().items() if roll != INFINITY]
-            answers = await ask_all([(shard, Check(self._txn, roll, INFINITY, None)) for shard, roll in rolls])
+            lock_epochs = [
+                (shard, lock_epoch) for shard, lock_epoch in self.present().items() if lock_epoch != INFINITY
+            ]
+            answers = await ask_all(
+                [(shard, Check(self._txn, lock_epoch, INFINITY, None)) for shard, lock_epoch in lock_epochs]
+            )
 
     def next_step(self) -> int:
         """The number of its next call."""
@@ -133,20 +141,20 @@ class RowLocks:
         leader = shard.leader
         if leader is None or not leader.open or self._returned:
             return None
-        self.enter(transaction, shard, leader.roll)
+        self.enter(transaction, shard, leader.lock_epoch)
         holder = leader.holder(self._txn)
         holder.step = self.next_step()
         return holder
 
     async def take(
-        self, transaction: Transaction, key: bytes, strength: LockStrength, wait: Patience
+        self, transaction: Transaction, key: bytes, strength: LockStrength, wait: LockWaitPolicy
     ) -> tuple[bool, Entry]:
         """Ask for one row: whether it is locked, and its version. The caller notes it before anybody else runs."""
         if self._ahead is not None:
             ahead = self._ahead.pop(key, None)
             if ahead is not None and ahead.newest is not None:  # it is locked with another strength
                 self.restore(key)
-            if wait is not Patience.NEVER:
+            if wait is not LockWaitPolicy.NEVER:
                 self.ahead_max = KEYS_A_CALL
                 self.drop_ahead()
             elif ahead is not None and ahead.refused and ahead.strength <= strength:
@@ -171,7 +179,7 @@ class RowLocks:
             if granted is not None and not shard.retired:
                 row: tuple[bool, Entry] = granted.rows[0]
                 if row[0]:
-                    self.enter(transaction, shard, granted.roll)
+                    self.enter(transaction, shard, granted.lock_epoch)
                     self.last = None if strength is LockStrength.KEY_SHARE else (key, row[1])
                 return row
 
@@ -239,7 +247,7 @@ class RowLocks:
     ) -> None:
         if granted is None or shard.retired or not keys:
             return
-        self.enter(transaction, shard, granted.roll)
+        self.enter(transaction, shard, granted.lock_epoch)
         if self._ahead is None:
             self._ahead = {}
         for key, row in zip(keys, granted.rows, strict=True):
@@ -317,7 +325,7 @@ class RowLocks:
         self._returned = self._ahead = None
 
 
-def fetch_here(router: Router[Shard], keys: Sequence[bytes]) -> None:
+def try_fetch(router: Router[Shard], keys: Sequence[bytes]) -> None:
     """Have the newest versions of many keys at hand, in the shards that are led here."""
     wanted: dict[Shard, list[bytes]] = {}
     for key in keys:
@@ -328,10 +336,10 @@ def fetch_here(router: Router[Shard], keys: Sequence[bytes]) -> None:
                 shard.leader.fetch(some)
 
 
-def followed(router: Router[Shard], rolls: dict[Shard, Timestamp]) -> dict[Shard, Timestamp]:
-    """The present handles of the keys of these, each with the oldest roll call of those that it overlaps."""
+def current_shards(router: Router[Shard], lock_epochs: dict[Shard, Timestamp]) -> dict[Shard, Timestamp]:
+    """The present handles of the keys of these, each with the oldest reclaim of those that it overlaps."""
     found: dict[Shard, Timestamp] = {}
-    for old, roll in rolls.items():
+    for old, lock_epoch in lock_epochs.items():
         for shard, _, _ in router.shards_of(old.descriptor.span.start, old.descriptor.span.end):
-            found[shard] = min(roll, found.get(shard, roll))
+            found[shard] = min(lock_epoch, found.get(shard, lock_epoch))
     return found

@@ -5,11 +5,12 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Final, TypeAlias
 
+from shardforge.ids import Bounds
+
 CHUNK_MIN: Final = 64
 CHUNK_MAX: Final = 1024
 
 Chunk: TypeAlias = list[tuple[bytes, bytes]]
-Span: TypeAlias = tuple[bytes, bytes]
 
 UNLIMITED: Final = 1 << 50
 HEADS_BYTES: Final = 16 << 20
@@ -22,7 +23,7 @@ class Scan(ABC):
     Once it has been asked for rows, it has to be closed.
     """
 
-    def __init__(self, spans: list[Span], most: int, reverse: bool) -> None:
+    def __init__(self, spans: list[Bounds], most: int, reverse: bool) -> None:
         self.spans = spans
         self.most = most
         self.reverse = reverse
@@ -37,7 +38,7 @@ class Scan(ABC):
     def close(self) -> None:
         """Give back what it holds."""
 
-    def behind(self, number: int, key: bytes) -> Span:
+    def behind(self, number: int, key: bytes) -> Bounds:
         """The part of a span that comes after a key."""
         start, end = self.spans[number]
         return (start, key) if self.reverse else (key + b"\x00", end)
@@ -48,7 +49,7 @@ class Head:
 
     def __init__(self) -> None:
         self.pairs: Chunk = []
-        self.rest: Span | None = None
+        self.rest: Bounds | None = None
 
 
 async def heads(scan: Scan) -> list[Head]:

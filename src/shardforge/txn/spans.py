@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from shardforge.ids import Timestamp
+from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import takes_long, yield_now, yield_point
 from shardforge.shard.client import Shard
@@ -28,7 +28,7 @@ from shardforge.storage.engine import Walk
 from shardforge.storage.version_scan import VersionScan
 from shardforge.txn.later_spans import LaterSpans
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.scan import CHUNK_MAX, Chunk, Scan, Span
+from shardforge.txn.scan import CHUNK_MAX, Chunk, Scan
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -46,7 +46,7 @@ class SpanScan(Scan):
         self,
         transaction: Transaction,
         coordinator: Coordinator,
-        spans: list[Span],
+        spans: list[Bounds],
         most: int,
         reverse: bool,
         remote_filter: RemoteFilter | None,
@@ -154,7 +154,7 @@ class SpanScan(Scan):
         transaction.writes.seen_intents(intents.values)
         self._enter(shard, intents.start, intents.end, intents.values)
 
-    def _with_few_own(self) -> Span:
+    def _with_few_own(self) -> Bounds:
         """The next part of the span with no more own writes than one time slice can take."""
         own, start, end = self._own, self._first, self._last
         if len(own) > INTENTS_MAX:

@@ -28,7 +28,7 @@ from shardforge.txn.feeds.history import History
 from shardforge.txn.feeds.protected_timestamps import Holds
 from shardforge.txn.hosts import open_host, replica_options, report_failure
 from shardforge.txn.membership import Membership, join
-from shardforge.txn.reclaim import Claims
+from shardforge.txn.reclaim import ReclaimedLocks
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.writes import WriteMemory
 
@@ -41,13 +41,13 @@ class Store:
     def __init__(self, services: ShardServices, membership: Membership, snapshots: Snapshots, config: Config) -> None:
         self.services = services
         self.host = services.host
-        self.access = services.access
-        self.router = services.access.router
+        self.client = services.client
+        self.router = services.client.router
         self.oracle = services.oracle
         self.membership = membership
         self.snapshots = snapshots
         self.coordinator = coordinator = Coordinator(
-            services.access,
+            services.client,
             services.oracle,
             membership,
             snapshots,
@@ -61,7 +61,7 @@ class Store:
         self.history = History(coordinator, self.holds)
         self._tasks = Tasks()
         self._changed = Signal()
-        services.claimant = Claims(membership.start, coordinator.live)
+        services.claimant = ReclaimedLocks(membership.start, coordinator.live)
         services.leaders.garbage.oldest_here = snapshots.oldest
         self.host.listen(self._on_change)
         _ = self._tasks.spawn(coordinator.records.run())
@@ -128,9 +128,9 @@ class Store:
             "locks_held": sum(len(leader.locks) for leader in leaders.led.values()),
             "locks_waiting": sum(leader.locks.waiting for leader in leaders.led.values()),
             "locks_lost_total": leaders.locks_lost,
-            "roll_calls_total": leaders.roll_calls,
+            "roll_calls_total": leaders.reclaims,
             "timestamp_requests_total": self.services.authority.requests,
-            "replica_reads_total": self.access.replica_reads,
+            "replica_reads_total": self.client.replica_reads,
             "shards": len(self.router.shards),
             "splits_total": self.host.counters.splits,
             "merges_total": self.host.counters.merges,

@@ -15,13 +15,13 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError, serialization_failure
-from shardforge.ids import NodeId, Timestamp, TxnId
+from shardforge.ids import Bounds, NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, free_later, takes_long, yield_now, yield_point
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.leader import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import Patience
+from shardforge.shard.leader.messages import LockWaitPolicy
 from shardforge.shard.oracle.timeline import Timeline
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
@@ -29,11 +29,11 @@ from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.bulk.streamed import Streamed, load, stream
 from shardforge.txn.chunks import chunks_of, count_spans
 from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, not_granted, set_back
-from shardforge.txn.point_reads import get_many, values_at, version_now
+from shardforge.txn.point_reads import get_many, try_version, values_at
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, fetch_here
+from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, try_fetch
 from shardforge.txn.rows import HeldLock, Isolation, Locked, ReadSet, WaitPolicy
-from shardforge.txn.scan import CHUNK_MAX, CHUNK_MIN, UNLIMITED, Chunk, Head, Scan, Span, heads
+from shardforge.txn.scan import CHUNK_MAX, CHUNK_MIN, UNLIMITED, Chunk, Head, Scan, heads
 from shardforge.txn.spans import SpanScan
 from shardforge.txn.writes import WriteBuffer
 
@@ -49,12 +49,12 @@ _OF_ROWS: Final = ("21", "22", "23", "44", "P0")
 """The classes of errors that depend on the rows which a transaction has seen."""
 _WRITE_STRENGTH = LockStrength.NO_KEY_UPDATE
 _PATIENCE: Final = {
-    WaitPolicy.BLOCK: Patience.ALWAYS,
-    WaitPolicy.ERROR: Patience.NEVER,
-    WaitPolicy.SKIP: Patience.NEVER,
-    WaitPolicy.PROPOSE: Patience.UNLESS_STAYING,
-    WaitPolicy.NEW: Patience.UNLESS_STAYING,
-    WaitPolicy.EXISTING: Patience.FOR_ROW,
+    WaitPolicy.BLOCK: LockWaitPolicy.ALWAYS,
+    WaitPolicy.ERROR: LockWaitPolicy.NEVER,
+    WaitPolicy.SKIP: LockWaitPolicy.NEVER,
+    WaitPolicy.PROPOSE: LockWaitPolicy.UNLESS_STAYING,
+    WaitPolicy.NEW: LockWaitPolicy.UNLESS_STAYING,
+    WaitPolicy.EXISTING: LockWaitPolicy.FOR_ROW,
 }
 
 
@@ -239,10 +239,10 @@ class Transaction:
         timestamp = self.snapshot or await self.read_timestamp()
         if self.reads is not None:
             self.reads.keys[key] = None
-        found = version_now(self._coordinator.router.shard_of(key), key, timestamp)
-        return (await values_at(self._coordinator.access, (key,), timestamp))[0] if found is None else found[1]
+        found = try_version(self._coordinator.router.shard_of(key), key, timestamp)
+        return (await values_at(self._coordinator.client, (key,), timestamp))[0] if found is None else found[1]
 
-    def newest_now(self, key: bytes) -> Entry | None:
+    def try_newest(self, key: bytes) -> Entry | None:
         """The row that a READ COMMITTED statement sees if it reads nothing but `key`; None when it takes `get`.
 
         Its snapshot is this moment, in which the newest committed version is the one to be seen: none is drawn.
@@ -250,7 +250,7 @@ class Transaction:
         values = self.writes.values
         if values and key in values:
             return None if self.writes.hidden else (0, values[key])
-        return self._coordinator.newest_now(key) if self.sees_newest else None
+        return self._coordinator.try_newest(key) if self.sees_newest else None
 
     @property
     def sees_newest(self) -> bool:
@@ -259,16 +259,16 @@ class Transaction:
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values of `keys`, in their order."""
-        return await get_many(self, self._coordinator.access, keys)
+        return await get_many(self, self._coordinator.client, keys)
 
     def open_scan(
-        self, spans: list[Span], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
+        self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
         """A scan of the spans, own writes included. What does not pass the remote filter may be left out."""
         return SpanScan(self, self._coordinator, spans, most, reverse, remote_filter)
 
     async def spans_many(
-        self, spans: list[Span], most: int, *, reverse: bool = False, remote_filter: RemoteFilter | None = None
+        self, spans: list[Bounds], most: int, *, reverse: bool = False, remote_filter: RemoteFilter | None = None
     ) -> list[Head]:
         """The first `most` rows of each span, and what is left of it."""
         return await heads(self.open_scan(spans, most, reverse=reverse, remote_filter=remote_filter))
@@ -279,7 +279,7 @@ class Transaction:
         """Chunks of (key, value) of [start, end) in key order, or against it; own writes included."""
         return chunks_of(self.open_scan([(start, end)], limit or UNLIMITED, reverse=reverse), CHUNK_MIN)
 
-    def scan_spans(self, spans: Sequence[Span], *, reverse: bool = False) -> AsyncGenerator[Chunk, None]:
+    def scan_spans(self, spans: Sequence[Bounds], *, reverse: bool = False) -> AsyncGenerator[Chunk, None]:
         """Chunks of (key, value) of one span after the other."""
         return chunks_of(self.open_scan(list(spans), reverse=reverse), CHUNK_MAX)
 
@@ -323,7 +323,7 @@ class Transaction:
         keys = wanted[start : start + KEYS_A_CALL]
         router, locks, proposes = self._coordinator.router, self.row_locks, policy is WaitPolicy.PROPOSE
         if len(keys) >= _MANY:
-            fetch_here(router, keys)
+            try_fetch(router, keys)
         own: dict[bytes, bytes | None] = {}
         if self.streamed is not None:
             intents = [key for key in keys if self._is_intent(key) and self._holds(key, strength)]
@@ -356,7 +356,7 @@ class Transaction:
         found = await self.lock(keys, LockStrength.UPDATE, WaitPolicy.NEW)
         return {lock.key: lock.value for lock in found if lock.value is not None}
 
-    def lock_now(self, key: bytes, strength: LockStrength, policy: WaitPolicy = WaitPolicy.BLOCK) -> Locked | None:
+    def try_lock(self, key: bytes, strength: LockStrength, policy: WaitPolicy = WaitPolicy.BLOCK) -> Locked | None:
         """Lock one row as `lock` does; None when nothing was done because it takes `lock`."""
         if self.isolation is not Isolation.READ_COMMITTED:
             return None
@@ -386,7 +386,7 @@ class Transaction:
         leader, last = shard.leader, locks.last
         if last is not None and last[0] == key and self._holds(key, strength) and not locks.has_ahead:
             return self._locked(key, last[1], strength, policy)
-        newest = locks.from_ahead(key, strength) if leader is None else leader.newest_now(key)
+        newest = locks.from_ahead(key, strength) if leader is None else leader.try_newest(key)
         if newest is None:
             return None
         if existing and newest[1] is None and key not in self.locks and key not in self.writes.values:
@@ -416,9 +416,9 @@ class Transaction:
         if policy is WaitPolicy.EXISTING and self.isolation is not Isolation.READ_COMMITTED:
             if await self.get(key) is None:
                 return Locked(key, granted=False, value=None, changed=False)
-            patience = Patience.ALWAYS
-        elif patience is not Patience.NEVER and (before is not None or key in self.writes.values):
-            patience = Patience.ALWAYS
+            patience = LockWaitPolicy.ALWAYS
+        elif patience is not LockWaitPolicy.NEVER and (before is not None or key in self.writes.values):
+            patience = LockWaitPolicy.ALWAYS
         ahead = self.row_locks.from_ahead(key, strength)
         granted, newest = (
             (True, ahead) if ahead is not None else await self.row_locks.take(self, key, strength, patience)
@@ -436,7 +436,7 @@ class Transaction:
 
     async def claim(self, key: bytes) -> Entry:
         """Lock a key that is no row for itself: its newest version, also one above the snapshot."""
-        _, newest = await self.row_locks.take(self, key, LockStrength.UPDATE, Patience.ALWAYS)
+        _, newest = await self.row_locks.take(self, key, LockStrength.UPDATE, LockWaitPolicy.ALWAYS)
         self._note_lock(key, LockStrength.UPDATE, newest[0])
         return newest
 

@@ -28,7 +28,7 @@ async def told(three: Three, asked: int, about: int) -> str:
 async def test_the_rows_say_who_belongs(three: Three):
     serving = await three.serving()
     await until(lambda: serving.controller is not None)
-    await until(lambda: all(n.peering and n.peering.leading_node() for n in three.nodes.values()))
+    await until(lambda: all(n.peering and n.peering.controller_node() for n in three.nodes.values()))
     for asked in (1, 2, 3):
         said = [await told(three, asked, about) for about in (1, 2, 3, 4)]
         assert said == ["active", "active", "active", ""]

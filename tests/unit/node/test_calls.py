@@ -37,11 +37,11 @@ async def test_a_node_answers_its_own_calls_without_the_network():
 
 async def test_the_leading_node_answers_whoever_is_asked():
     _, nodes = three_nodes({ONE: TWO, TWO: THREE, THREE: THREE})  # node 1 has not heard yet that node 3 serves now
-    assert [await nodes[node].to_serving(SERVER, "") for node in nodes] == ["3", "3", "3"]
+    assert [await nodes[node].to_controller(SERVER, "") for node in nodes] == ["3", "3", "3"]
 
 
 async def test_without_a_leading_node_the_caller_is_told_to_try_again():
     _, nodes = three_nodes({})
     with pytest.raises(ConsensusError) as raised:
-        await nodes[ONE].to_serving(SERVER, "")
+        await nodes[ONE].to_controller(SERVER, "")
     assert raised.value.sqlstate == "57P03"

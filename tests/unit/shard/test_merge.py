@@ -21,7 +21,7 @@ from shardforge.shard.application import Application
 from shardforge.shard.command import (
     Absorb,
     Applied,
-    Begin,
+    BeginMerge,
     Command,
     Commit,
     Merge,
@@ -48,7 +48,7 @@ LOW, MID, HIGH = b"h\x00\x01low", b"h\x00\x20", b"h\x00\x30high"
 NODE = NodeId(1)
 LEFT = ShardDescriptor(ShardId(1), Span(b"", MID), 3)
 RIGHT = ShardDescriptor(ShardId(2), Span(MID, b"s"), 5)
-SERVING_TERM = 7
+MERGE_ATTEMPT = 7
 
 
 # ---- what the commands do ------------------------------------------------------------------------------
@@ -60,7 +60,7 @@ class Machine:
     def __init__(self, shard: ShardDescriptor) -> None:
         self.engine = MemoryEngine()
         self.shard = shard
-        self.state = Applied(0, 0, SERVING_TERM)
+        self.state = Applied(0, 0, MERGE_ATTEMPT)
         self.sealed = False
 
     def apply(self, *commands: Command) -> list[Outcome]:
@@ -88,25 +88,25 @@ def _version(key: bytes, timestamp: int) -> tuple[bytes, bytes]:
     return mvcc.put_version(key, timestamp, b"x")[0], b"x"
 
 
-def _absorb(*pairs: tuple[bytes, bytes], first: bool = True, serving_term: int = SERVING_TERM) -> Absorb:
-    return Absorb(serving_term, RIGHT.span, first, pairs)
+def _absorb(*pairs: tuple[bytes, bytes], first: bool = True, merge_attempt: int = MERGE_ATTEMPT) -> Absorb:
+    return Absorb(merge_attempt, RIGHT.span, first, pairs)
 
 
-def _merge(epoch: int = 4, span: Span = RIGHT.span, serving_term: int = SERVING_TERM) -> Merge:
-    return Merge(serving_term, RIGHT.id, span, epoch, Timestamp(9), (ShardId(6),))
+def _merge(epoch: int = 4, span: Span = RIGHT.span, merge_attempt: int = MERGE_ATTEMPT) -> Merge:
+    return Merge(merge_attempt, RIGHT.id, span, epoch, Timestamp(9), (ShardId(6),))
 
 
 def test_nothing_changes_a_sealed_shard_but_a_seal() -> None:
     machine = Machine(RIGHT)
-    assert machine.apply(_commit(HIGH, 5), Seal(SERVING_TERM - 1, sealed=True)) == [APPLIED, REFUSED]
-    assert machine.apply(Seal(SERVING_TERM, sealed=True), _commit(HIGH, 6)) == [APPLIED, REFUSED]
-    late = Run(SERVING_TERM, 1, [Commit(TxnId(6), Timestamp(6), SERVING_TERM, ((HIGH, b"late"),))])
+    assert machine.apply(_commit(HIGH, 5), Seal(MERGE_ATTEMPT - 1, sealed=True)) == [APPLIED, REFUSED]
+    assert machine.apply(Seal(MERGE_ATTEMPT, sealed=True), _commit(HIGH, 6)) == [APPLIED, REFUSED]
+    late = Run(MERGE_ATTEMPT, 1, [Commit(TxnId(6), Timestamp(6), MERGE_ATTEMPT, ((HIGH, b"late"),))])
     assert machine.apply(late) == [APPLIED]
     assert machine.state.refused == (1,), "logs of earlier releases hold such commands"
-    assert machine.apply(Begin(SERVING_TERM + 1), _commit(HIGH, 7)) == [APPLIED, REFUSED]
-    assert machine.apply(Seal(SERVING_TERM, sealed=False)) == [REFUSED], "an older attempt's"
+    assert machine.apply(BeginMerge(MERGE_ATTEMPT + 1), _commit(HIGH, 7)) == [APPLIED, REFUSED]
+    assert machine.apply(Seal(MERGE_ATTEMPT, sealed=False)) == [REFUSED], "an older attempt's"
     assert machine.sealed
-    assert machine.apply(Seal(SERVING_TERM + 1, sealed=False), _commit(HIGH, 8)) == [APPLIED, APPLIED]
+    assert machine.apply(Seal(MERGE_ATTEMPT + 1, sealed=False), _commit(HIGH, 8)) == [APPLIED, APPLIED]
     assert mvcc.version_at(machine.engine, HIGH, 7) == mvcc.Version(HIGH, 5, b"x")
     assert mvcc.newest(machine.engine, HIGH) == mvcc.Version(HIGH, 8, b"x")
 
@@ -117,7 +117,7 @@ def test_what_is_absorbed_is_the_shards_with_the_merge() -> None:
     assert machine.apply(_merge(), _commit(HIGH, 7)) == [APPLIED, APPLIED]
     assert machine.shard == ShardDescriptor(ShardId(1), Span(b"", b"s"), 4, absorbed=(ShardId(6), RIGHT.id))
     assert mvcc.read(machine.engine, HIGH, 5) == b"x"
-    assert mvcc.kept_from(machine.engine) == 9
+    assert mvcc.gc_threshold(machine.engine) == 9
     assert machine.apply(_absorb(), _merge(5)) == [REFUSED, REFUSED], "its keys are its own now"
     assert mvcc.read(machine.engine, HIGH, 5) == b"x"
 
@@ -139,10 +139,10 @@ def test_what_an_earlier_attempt_left_goes_first() -> None:
         _merge(epoch=3),
         _merge(epoch=5),
         _merge(span=Span(HIGH, b"s")),
-        _merge(serving_term=SERVING_TERM - 1),
-        _merge(serving_term=SERVING_TERM + 1),
-        _absorb(serving_term=SERVING_TERM - 1),
-        Absorb(SERVING_TERM, Span(LOW, b"s"), first=True, pairs=()),
+        _merge(merge_attempt=MERGE_ATTEMPT - 1),
+        _merge(merge_attempt=MERGE_ATTEMPT + 1),
+        _absorb(merge_attempt=MERGE_ATTEMPT - 1),
+        Absorb(MERGE_ATTEMPT, Span(LOW, b"s"), first=True, pairs=()),
     ],
 )
 def test_a_merge_of_another_state_or_serving_term_is_refused(command: Command) -> None:
@@ -347,13 +347,13 @@ def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> 
             row = ShardRow(before.id, before.span, before.epoch, NOBODY, left.id)
             former = await map_of(store)
             for replica in (left, right):
-                await former.ask(replica.id, ORDER, (replica.id, Begin(SERVING_TERM)))
+                await former.ask(replica.id, ORDER, (replica.id, BeginMerge(MERGE_ATTEMPT)))
             await former.write([row_of(left.descriptor), row])
             pairs = list(right.engine.scan(b"v" + before.span.start, b"v" + before.span.end))
             commands = [
-                (right, Seal(SERVING_TERM, sealed=True)),
-                (left, Absorb(SERVING_TERM, before.span, first=True, pairs=pairs)),
-                (left, Merge(SERVING_TERM, before.id, before.span, 2, Timestamp(0), ())),
+                (right, Seal(MERGE_ATTEMPT, sealed=True)),
+                (left, Absorb(MERGE_ATTEMPT, before.span, first=True, pairs=pairs)),
+                (left, Merge(MERGE_ATTEMPT, before.id, before.span, 2, Timestamp(0), ())),
             ]
             for replica, command in commands[: STEPS.index(step)]:
                 await former.ask(replica.id, ORDER, (replica.id, command))

@@ -48,7 +48,7 @@ async def orphan(store: Store, *, committed: bool) -> tuple[Leader, Leader]:
 
 async def resolved_by_the_next_tenure(store: Store, far: Leader) -> None:
     store.services.leaders.renew(far)
-    await store.access.ask_at(FAR[0], Close(await store.oracle.next(), wait=True))
+    await store.client.ask_at(FAR[0], Close(await store.oracle.next(), wait=True))
 
 
 def test_an_orphan_is_resolved_piece_by_piece(monkeypatch) -> None:

@@ -17,7 +17,7 @@ from shardforge.node.shard_leaders import CUT as CUTTING
 from shardforge.node.shard_leaders import ORDER
 from shardforge.raft.messages import ConfState
 from shardforge.shard.bootstrap import add_shards, open_shards
-from shardforge.shard.command import Begin, Commit, Outcome, Split, applied_of, encode
+from shardforge.shard.command import BeginMerge, Commit, Outcome, Split, applied_of, encode
 from shardforge.shard.consensus import FIRST, membership_of
 from shardforge.shard.description import described
 from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards
@@ -75,8 +75,8 @@ async def _split(store: Store, shard: int = 1, at: bytes = CUT) -> ShardId:
 # ---- what a Split makes of a shard -------------------------------------------------------------------
 
 
-def _data(at: bytes = CUT, epoch: int = 2, term: int = 4, serving_term: int = 3) -> bytes:
-    return encode([Split(CHILD, at, epoch, NODE, term, serving_term)])
+def _data(at: bytes = CUT, epoch: int = 2, term: int = 4, merge_attempt: int = 3) -> bytes:
+    return encode([Split(CHILD, at, epoch, NODE, term, merge_attempt)])
 
 
 def test_a_split_cuts_the_span_and_raises_the_epoch() -> None:
@@ -92,7 +92,7 @@ def test_a_split_cuts_the_span_and_raises_the_epoch() -> None:
         (_data(epoch=1), 4, MEMBERS),
         (_data(epoch=3), 4, MEMBERS),
         (_data(), 5, MEMBERS),
-        (_data(serving_term=2), 4, MEMBERS),
+        (_data(merge_attempt=2), 4, MEMBERS),
         (_data(at=b""), 4, MEMBERS),
         (_data(at=b"s"), 4, MEMBERS),
         (_data(), 4, ConfState(voters=(1, 2, 3), voters_outgoing=(1,))),
@@ -235,7 +235,7 @@ async def test_commits_under_way_outlive_a_split(store: Store) -> None:
 @given_by(_on_store)
 async def test_the_next_controller_settles_a_split_and_a_late_cut_is_refused(store: Store, *, cut: bool) -> None:
     former, attempt = await map_of(store), await store.oracle.next()
-    await former.ask(PARENT.id, ORDER, (PARENT.id, Begin(attempt)))
+    await former.ask(PARENT.id, ORDER, (PARENT.id, BeginMerge(attempt)))
     await former.write([ShardRow(CHILD, Span(CUT, b"s"), 2, PARENT.id)])
     if cut:
         await former.ask(PARENT.id, CUTTING, (PARENT.id, attempt, CUT, CHILD))

@@ -76,12 +76,12 @@ def test_a_node_that_is_far_behind_finds_what_it_can_serve():
 @pytest.mark.parametrize("kind", [Collect, Clear])
 def test_what_is_removed_leaves_a_note_for_readers_of_the_past(kind: type[Collect | Clear]):
     engine = MemoryEngine()
-    for index, (horizon, kept_from) in enumerate(((7, 7), (5, 7), (9, 9)), start=1):
+    for index, (horizon, gc_threshold) in enumerate(((7, 7), (5, 7), (9, 9)), start=1):
         application = Application(engine, 1)
         application.apply(kind([], Timestamp(horizon)))
         engine.write(application.finish(index))
-        assert mvcc.kept_from(engine) == kept_from
-        assert application.kept_from == (horizon if horizon == kept_from else 0)
+        assert mvcc.gc_threshold(engine) == gc_threshold
+        assert application.gc_threshold == (horizon if horizon == gc_threshold else 0)
 
 
 # ---- sessions ----------------------------------------------------------------------------------------
@@ -176,7 +176,7 @@ def test_what_was_removed_is_refused_and_never_missed(monkeypatch: pytest.Monkey
         await run(writer, "DROP TABLE t")
         host = node.host
         assert host is not None
-        await until(lambda: any(replica.kept_from for replica in host.replicas))
+        await until(lambda: any(replica.gc_threshold for replica in host.replicas))
         assert await refused(reader, "SELECT count(*) FROM t") == "72000"
         assert await refused(reader, "SELECT 1") == "25P02"
         await run(reader, "ROLLBACK")

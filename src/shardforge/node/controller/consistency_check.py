@@ -130,7 +130,7 @@ class Verification:
 
     async def verify(self, shard: ShardId) -> dict[str, Any]:
         """How a shard's replicas compare, by the controller. Raises DatabaseError."""
-        return await self._calls.to_serving(VERIFY, shard)
+        return await self._calls.to_controller(VERIFY, shard)
 
     async def _on_verify(self, shard: ShardId) -> dict[str, Any]:
         leader = self._leader(shard)

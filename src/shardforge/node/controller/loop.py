@@ -100,7 +100,7 @@ class ClusterController:
         host, term = store.host, ControllerTerm(store, clock)
         self._live = live
         self.history = History(settings.rest_seconds)
-        self.map = ShardMap(term, store.access, clock, leaders, self._leader_of)
+        self.map = ShardMap(term, store.client, clock, leaders, self._leader_of)
         self.moves = ShardMoves(self, host.node, leaders)
         self.splitting = ShardSplitter(self, clock)
         self.merging = ShardMerger(self, clock)

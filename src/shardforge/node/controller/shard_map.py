@@ -1,11 +1,11 @@
 """The controller's map of shards: it splits and merges them, and keeps the stored rows in line with what they say.
 
-    split:  parent: Begin  ->  row: "the child comes out of the parent"  ->  parent: Split  ->  both rows
-    merge:  both: Begin  ->  row: "right goes into left"  ->  right: Seal  ->  left: Absorb, ..., Merge  ->  rows
+    split:  parent: BeginMerge  ->  row: "the child comes out of the parent"  ->  parent: Split  ->  both rows
+    merge:  both: BeginMerge  ->  row: "right goes into left"  ->  right: Seal  ->  left: Absorb, ..., Merge  ->  rows
 
 Each attempt has a number, and a shard takes only the commands of the highest one that has begun in it. So an attempt of
-unknown outcome is settled by a higher Begin in the parent, or in the left shard: behind it, that shard's state tells
-for good. This is the same for a lost answer and for the work of a former controller.
+unknown outcome is settled by a higher BeginMerge in the parent, or in the left shard: behind it, that shard's state
+tells for good. This is the same for a lost answer and for the work of a former controller.
 
 Invariant: what is acknowledged for a key of the right shard is applied before its Seal, or after the Merge.
 """
@@ -26,8 +26,8 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.shard_leaders import CUT, ORDER, PAGE, SEAL, ShardLeaders
 from shardforge.ports import Clock
 from shardforge.shard.calls import A, Method, R
-from shardforge.shard.client import Access
-from shardforge.shard.command import Absorb, Begin, Merge, Seal
+from shardforge.shard.client import ShardClient
+from shardforge.shard.command import Absorb, BeginMerge, Merge, Seal
 from shardforge.shard.descriptor import ShardDescriptor, Span, tiles
 from shardforge.shard.weights import size_of
 from shardforge.storage.engine import Pair
@@ -53,14 +53,14 @@ class ShardMap:
     def __init__(
         self,
         term: ControllerTerm,
-        access: Access,
+        client: ShardClient,
         clock: Clock,
         leaders: ShardLeaders,
         leader_of: Callable[[ShardId], NodeId | None],
     ) -> None:
         self.rows: dict[ShardId, ShardRow] = {}
         self._term = term
-        self._access = access
+        self._client = client
         self._clock = clock
         self._leaders = leaders
         self._leader_of = leader_of
@@ -74,7 +74,7 @@ class ShardMap:
     @property
     def shards(self) -> list[ShardDescriptor]:
         """The known shards, in key order."""
-        return [shard.descriptor for shard in self._access.router.shards if shard.descriptor.epoch]
+        return [shard.descriptor for shard in self._client.router.shards if shard.descriptor.epoch]
 
     @property
     def whole(self) -> bool:
@@ -109,7 +109,7 @@ class ShardMap:
         self._seed()
 
     def _seed(self) -> None:
-        self._access.seed(shardmap.existing(self.rows, self.shards))
+        self._client.seed(shardmap.existing(self.rows, self.shards))
 
     async def run(self) -> None:
         """Keep the rows true until cancelled."""
@@ -134,14 +134,14 @@ class ShardMap:
                 _ = self._begin([shard.id], partial(self._correct, shard.id))
         if not self.whole:
             self._seed()
-            await self._access.locate()
+            await self._client.locate()
         elif any(shard.id not in self.rows for shard in self.shards):
             await self.write([])
 
     async def _correct(self, shard: ShardId) -> None:
         """Either the row or the router is out of date, so the shard is asked."""
-        await self.write([row_of(await self._order(shard, Begin(await self._term.attempt())))])
-        await self._access.locate()
+        await self.write([row_of(await self._order(shard, BeginMerge(await self._term.attempt())))])
+        await self._client.locate()
 
     async def write(self, rows: Sequence[ShardRow], gone: Sequence[ShardId] = ()) -> None:
         """Write rows, with those that are missing, and delete others, all or none. What is sticky stays so."""
@@ -192,12 +192,12 @@ class ShardMap:
         """Call the leader of a shard."""
         leader = self._leader_of(shard)
         if leader is None:  # no report has a new shard yet
-            leader = next((one.node for one in self._access.router.shards if one.id == shard and one.tenure), None)
+            leader = next((one.node for one in self._client.router.shards if one.id == shard and one.tenure), None)
         if leader is None:
             raise ConsensusError(f"shard {shard} has no leader", hint="Try again.")
         return await self._leaders.ask(leader, method, argument)
 
-    async def _order(self, shard: ShardId, command: Begin | Seal | Absorb | Merge) -> ShardDescriptor:
+    async def _order(self, shard: ShardId, command: BeginMerge | Seal | Absorb | Merge) -> ShardDescriptor:
         return await self.ask(shard, ORDER, (shard, command))
 
     async def _attempt(self, row: ShardRow, work: Callable[[], Awaitable[ShardDescriptor]]) -> None:
@@ -215,17 +215,17 @@ class ShardMap:
         await self.write([row_of(after), replace(row, parent=NOBODY, ended=row.merging)])
         until = self._clock.monotonic_ns() + LOOK_SECONDS * 1e9
         while self._clock.monotonic_ns() < until and not self._routes(after):
-            self._access.search()
+            self._client.search()
             await self._clock.sleep(RETRY_SECONDS / 5)
 
     def _routes(self, shard: ShardDescriptor) -> bool:
         """Whether the new tenures have told this node of a split or merge. Whoever asked for it expects to see it."""
-        return self.whole and self._access.router.shard_of(shard.span.start).descriptor.span == shard.span
+        return self.whole and self._client.router.shard_of(shard.span.start).descriptor.span == shard.span
 
     async def _settle(self, row: ShardRow) -> bool:
         """Find out what became of an intention, and undo what there is of a failed one; whether it was carried out."""
         attempt = await self._term.attempt()
-        after = await self._order(row.heir if row.merging else row.parent, Begin(attempt))
+        after = await self._order(row.heir if row.merging else row.parent, BeginMerge(attempt))
         if shardmap.ended(row, after) if row.merging else shardmap.born(row, after):
             await self._conclude(row, after)
             return True
@@ -238,7 +238,7 @@ class ShardMap:
         return False
 
     async def _unseal(self, shard: ShardId, attempt: int) -> ShardDescriptor:
-        await self._order(shard, Begin(attempt))
+        await self._order(shard, BeginMerge(attempt))
         return await self._order(shard, Seal(attempt, sealed=False))
 
     # ---- splits and merges -----------------------------------------------------------------------
@@ -257,7 +257,7 @@ class ShardMap:
         if not (self.rows or self.whole):  # the child needs an id that no shard has
             raise ConsensusError("not every shard is known yet", hint="Try again in a moment.")
         attempt = await self._term.attempt()
-        before = await self._order(shard, Begin(attempt))
+        before = await self._order(shard, BeginMerge(attempt))
         if not before.span.start < at < before.span.end:
             raise QueryError(f"the key is not inside shard {shard}", "22023")
         child = ShardId(max(self._next_id, 1 + max([*self.rows, *(one.id for one in self.shards)])))
@@ -270,7 +270,7 @@ class ShardMap:
         """Make the next shard a part of `left`; which one that was. Raises QueryError 42704, 0A000, 55000."""
         if left == META_SHARD:
             raise QueryError("the meta shard is never merged", "0A000")
-        right = self._access.router.shard_of(self.find(left).span.end).descriptor
+        right = self._client.router.shard_of(self.find(left).span.end).descriptor
         if not right.epoch:
             raise ConsensusError(f"the shard after shard {left} is not known yet", hint="Try again in a moment.")
         if right.id == META_SHARD:
@@ -283,11 +283,11 @@ class ShardMap:
             continue  # a shard that is too large is refused before it is sealed
         # Leftovers are cleared under a number of their own, or a repeated call could clear a part of the copy.
         clearing, attempt = await self._term.attempt(), await self._term.attempt()
-        low, high = await self._order(left, Begin(clearing)), await self._order(right, Begin(attempt))
+        low, high = await self._order(left, BeginMerge(clearing)), await self._order(right, BeginMerge(attempt))
         if low.span.end != high.span.start:
             raise ConsensusError(f"shard {left} was split or merged meanwhile", hint="Try again.")
         await self._order(left, Absorb(clearing, high.span, True, ()))
-        await self._order(left, Begin(attempt))
+        await self._order(left, BeginMerge(attempt))
         await self._attempt(replace(row_of(high), heir=left), partial(self._absorb, low, high, attempt))
 
     async def _absorb(self, left: ShardDescriptor, right: ShardDescriptor, attempt: int) -> ShardDescriptor:

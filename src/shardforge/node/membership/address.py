@@ -81,7 +81,7 @@ class AddressAnnouncer:
 
     async def _announce(self) -> list[str]:
         """Announce this node, and return the answers of the nodes that know something about it."""
-        if self._peering.leading_node() == self._node:
+        if self._peering.controller_node() == self._node:
             return [ACTIVE]
         others = [node for node, _ in self._peering.book.nodes if node != self._node]
         return await asyncio.gather(*(self._announce_to(node) for node in others))
@@ -100,7 +100,7 @@ class AddressAnnouncer:
         if known is not None and known != announced.address:
             # Until its new address is in the members' row, and so in everybody's book.
             self._network.set_address(announced.node, announced.address)
-        serving = self._peering.leading_node()
+        serving = self._peering.controller_node()
         if serving is not None and serving != self._node and not announced.passed_on:
             passed = pack(replace(announced, passed_on=True))
             return await self._network.call(serving, ANNOUNCE, passed, ANSWER_SECONDS)

@@ -68,7 +68,7 @@ class AdmissionService:
 
     async def admit(self, request: JoinRequest) -> Admission:
         """Have the controller admit a node. Raises DatabaseError."""
-        return await self._peering.calls.to_serving(JOIN, request)
+        return await self._peering.calls.to_controller(JOIN, request)
 
     async def on_stranger(self, standing: Standing, body: bytes) -> bytes:
         """Answer a node that asks this one to let it join."""
@@ -84,7 +84,7 @@ class AdmissionService:
         """Warn if this node listens at `host` beyond loopback, and any machine may join."""
         while not is_loopback(host):
             try:
-                if await self._peering.calls.to_serving(IS_OPEN, None):
+                if await self._peering.calls.to_controller(IS_OPEN, None):
                     why = "no role has a password yet"
                     log.warning(
                         "any machine that reaches this node can join the cluster and read all data, because %s",

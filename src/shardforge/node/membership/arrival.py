@@ -57,7 +57,7 @@ class Arrival:
 
     def _presence(self, seeds: list[str]) -> Presence:
         peering, network = self._peering(), self._network
-        controller = None if peering is None else peering.leading_node()
+        controller = None if peering is None else peering.controller_node()
         members = [] if peering is None else [node for node, _ in peering.book.nodes]
         observer = self._config.cluster.observer
         return Presence(self._run, seeds, observer, network.cluster_id, network.node, controller or NodeId(0), members)

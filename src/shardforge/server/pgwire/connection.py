@@ -139,7 +139,7 @@ class Connection(asyncio.Protocol):
         """Answer what can be answered at once, and let the flow go on with the rest."""
         conversation = self.conversation
         if conversation is not None and self._malformed is None:
-            answered = conversation.answer_now(messages)
+            answered = conversation.try_answer(messages)
             if answered == len(messages):
                 conversation.idle()
                 return

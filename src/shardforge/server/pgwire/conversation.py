@@ -92,7 +92,7 @@ class Conversation:
         self._slice_ends = 0
         """When the flow's time slice ends; 0: it has just waited."""
         self._begun: Begun | None = None
-        """The first message of those that `answer_now` has left, if it is half done."""
+        """The first message of those that `try_answer` has left, if it is half done."""
         self.fetch: Fetch | None = None
         """The row for which that message waits instead. The flow stays parked meanwhile."""
         self._fetch_began = 0.0
@@ -106,8 +106,8 @@ class Conversation:
             PARSE: self._parse,
             BIND: self._bind,
             DESCRIBE: self._describe,
-            EXECUTE: self._execute_now,
-            SYNC: self._sync_now,
+            EXECUTE: self._try_execute,
+            SYNC: self._try_sync,
             FLUSH: self._flush,
         }
         """The handlers that answer at once. Each returns False, having done nothing, where it would wait."""
@@ -140,7 +140,7 @@ class Conversation:
                 return
             # A Sync behind a statement that waited has nothing to wait for as a rule; one that is half done has.
             begun = self._begun is not None
-            if begun or kind != SYNC or self._skipping or not self._sync_now(body):
+            if begun or kind != SYNC or self._skipping or not self._try_sync(body):
                 await self._answer(kind, body)
             if self._connection.terminated is not None:
                 raise self._connection.terminated
@@ -157,7 +157,7 @@ class Conversation:
         output.add(backend.backend_key_data(session.process_id, session.secret))
         output.ready("I")
 
-    def answer_now(self, messages: Sequence[frontend.Message]) -> int:
+    def try_answer(self, messages: Sequence[frontend.Message]) -> int:
         """Answer as many of the first messages as need no waiting, without a step of the flow; how many.
 
         The flow goes on with one that has to wait, that takes long, or that has failed.
@@ -446,7 +446,7 @@ class Conversation:
             await self._replication_command(text)
             return
         known = self._known(text)
-        if known is None or not self._run_now(known):
+        if known is None or not self._try_run(known):
             await yielding.preemptible(self._script(text, known))
         await self.session.finish_implicit()
 
@@ -465,7 +465,7 @@ class Conversation:
         except yielding.DeclinedError:
             return None
 
-    def _run_now(self, prepared: Prepared) -> bool:
+    def _try_run(self, prepared: Prepared) -> bool:
         """Run a statement that need not wait and takes no time; False when nothing was done."""
         if prepared.parameter_types:
             return False
@@ -480,7 +480,7 @@ class Conversation:
         return True
 
     def _answer_query(self, prepared: Prepared) -> bool:
-        outcome = self.session.run_now(prepared, ())
+        outcome = self.session.try_run(prepared, ())
         if outcome is None:
             return False
         if prepared.kind != "select":
@@ -533,7 +533,7 @@ class Conversation:
         return True
 
     def _bind(self, body: bytes) -> bool:
-        return self._extended.bind_now(body)
+        return self._extended.try_bind(body)
 
     def _describe(self, body: bytes) -> bool:
         if body == UNNAMED_PORTAL:
@@ -546,7 +546,7 @@ class Conversation:
         self.output.mark_due()
         return True
 
-    def _execute_now(self, body: bytes) -> bool:
+    def _try_execute(self, body: bytes) -> bool:
         return self._execute_since(body, perf_counter())
 
     def _execute_since(self, body: bytes, begun: float) -> bool:
@@ -558,7 +558,7 @@ class Conversation:
         self._kind = prepared.kind
         session.begin_statement(prepared.text)
         position = self.output.position()
-        if not self._extended.execute_now(portal, rows_max):
+        if not self._extended.try_execute(portal, rows_max):
             return False
         self._begin_answers(body, position)
         self._answers_end = self.output.position()
@@ -566,7 +566,7 @@ class Conversation:
         self._log.done(session, prepared, perf_counter() - begun, self.output.tag)
         return True
 
-    def _sync_now(self, _: bytes) -> bool:
+    def _try_sync(self, _: bytes) -> bool:
         if not self._extended.settled():
             return False
         self._ready()

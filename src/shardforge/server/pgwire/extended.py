@@ -153,7 +153,7 @@ class Extended:
 
     # ---- portals -------------------------------------------------------------------------------------
 
-    def bind_now(self, body: bytes) -> bool:
+    def try_bind(self, body: bytes) -> bool:
         """Make a portal of a statement and its parameters; False, and nothing done: an older one has to be closed."""
         session = self.session
         frame, values = frontend.split_bind(body)
@@ -209,9 +209,9 @@ class Extended:
         return template
 
     async def bind(self, body: bytes) -> None:
-        """Do what `bind_now` has not done: the unnamed portal has to be closed first."""
+        """Do what `try_bind` has not done: the unnamed portal has to be closed first."""
         await self.drop("")
-        self.bind_now(body)
+        self.try_bind(body)
 
     def _cursor(self, name: str, portal: Portal, outcome: Outcome | None = None) -> Cursor:
         """The cursor that gives a portal's rows in portions. `outcome`: it has run already."""
@@ -302,19 +302,19 @@ class Extended:
             shape = portal.shape = self.output.shape(columns, portal.formats)
         return shape
 
-    def execute_now(self, portal: Portal, rows_max: int) -> bool:
+    def try_execute(self, portal: Portal, rows_max: int) -> bool:
         """Run a portal that need not wait for anything; False when nothing was done: it takes `execute`."""
         prepared = portal.prepared
         if prepared is None or portal.ran or portal.cursor is not None:
             return False
-        outcome = self.session.run_now(prepared, portal.params)
+        outcome = self.session.try_run(prepared, portal.params)
         if outcome is None:
             return False
         output, rows = self.output, outcome.packed_rows
         if rows_max and rows and len(rows) > rows_max:
             return False
         if rows:
-            self._add_now(portal, prepared, rows)
+            self._try_add(portal, prepared, rows)
         portal.ran = True
         if rows_max and rows and len(rows) == rows_max:  # who has got as many is not told the end
             output.suspend(rows_max)
@@ -322,8 +322,8 @@ class Extended:
             output.complete(outcome.tag)
         return True
 
-    def _add_now(self, portal: Portal, prepared: Prepared, rows: Sequence[Row]) -> None:
-        """Queue the rows of `execute_now`. If that fails or takes long, a query may run again, but not a change."""
+    def _try_add(self, portal: Portal, prepared: Prepared, rows: Sequence[Row]) -> None:
+        """Queue the rows of `try_execute`. If that fails or takes long, a query may run again, but not a change."""
         assert prepared.columns is not None, "rows have columns"
         if prepared.kind == "select":
             self.output.add_rows(rows, self._shape(portal, prepared.columns))

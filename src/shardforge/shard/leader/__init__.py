@@ -1,7 +1,7 @@
 """The leader of a shard holds its row locks and running commits, and does all work on its rows.
 
 A `Leader` is one *tenure* of one replica. It begins with nothing in memory, finds the shard's intents (`recovery`), and
-asks every process for its locks (`rollcall`). It ends with the Raft term, a split or a merge. Every call names the
+asks every process for its locks (`reclaim`). It ends with the Raft term, a split or a merge. Every call names the
 tenure, so a late message dies with it.
 
     service     begins and ends tenures, and takes calls (`messages`), from other nodes through `inbox`

@@ -24,7 +24,7 @@ from shardforge.shard.command import Clear, Command, Ingest, Link, Outcome, Piec
 from shardforge.shard.leader.endings import STEP
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import DONE, Answer, Granted, Mark, Order, Stream, Unmark
+from shardforge.shard.leader.messages import DONE, Answer, Granted, Order, Prewrite, Stream, Unmark
 from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
 from shardforge.shard.leader.recovery import add_in_steps
 from shardforge.shard.reader import PLACE_BYTES
@@ -37,7 +37,7 @@ WAY_SECONDS: Final = 10.0
 
 async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> None:
     """Return when no other transaction may yet commit the keys. `resolved`: committed intents have gone too."""
-    by_key, now = leader.pending.by_key, leader.leaders.access.now
+    by_key, now = leader.pending.by_key, leader.leaders.client.now
     end = now() + WAY_SECONDS
     while True:
         leader.check_holder(holder)
@@ -60,7 +60,7 @@ async def stream(leader: Leader, call: Stream) -> Answer:
     await way_cleared(leader, holder, [*keys, *call.loaded], resolved=True)
     if call.step < holder.step or txn in leader.pending.commits:
         raise lost_locks()
-    holder.step, leader.streams[txn], roll = call.step, holder, leader.roll
+    holder.step, leader.streams[txn], lock_epoch = call.step, holder, leader.lock_epoch
     if holder.streamed is None:
         holder.streamed = KeyTable()
     if call.loaded:
@@ -73,7 +73,7 @@ async def stream(leader: Leader, call: Stream) -> Answer:
         await _logged(
             leader, Prepare(txn, Timestamp(0), leader.oracle.last, leader.term, call.anchor, call.writes), holder
         )
-    return Granted(roll, ())
+    return Granted(lock_epoch, ())
 
 
 def _logged(leader: Leader, command: Command, holder: Holder) -> Awaitable[None]:
@@ -93,7 +93,7 @@ def _logged(leader: Leader, command: Command, holder: Holder) -> Awaitable[None]
     return applied
 
 
-async def mark_large(leader: Leader, holder: Holder, call: Mark) -> None:
+async def mark_large(leader: Leader, holder: Holder, call: Prewrite) -> None:
     """Mark what was streamed or loaded, letting others run. With neither, the mark only keeps timestamps open."""
     await load_admitted(leader, holder.txn)
     await leader.idle(holder.txn)
@@ -134,7 +134,11 @@ async def unmark(leader: Leader, call: Unmark) -> Answer:
     await leader.idle(call.txn)
     leader.check_holder(holder)
     commit = leader.pending.commits.get(call.txn)
-    if call.step < holder.step or not leader.stands(call.txn, call.roll) or (commit is not None and commit.ending):
+    if (
+        call.step < holder.step
+        or not leader.stands(call.txn, call.lock_epoch)
+        or (commit is not None and commit.ending)
+    ):
         raise lost_locks()
     holder.step = call.step
     if commit is not None:

@@ -18,8 +18,18 @@ from shardforge.shard.leader.bulk_loads import mark_large, way_cleared
 from shardforge.shard.leader.endings import announce
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_locks
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import DONE, Answer, CommitAll, Decide, Decided, Inquire, Mark, Reads, Settle
-from shardforge.shard.leader.validation import check_locks, check_reads, unchanged_now
+from shardforge.shard.leader.messages import (
+    DONE,
+    Answer,
+    Decide,
+    Decided,
+    Inquire,
+    OnePhaseCommit,
+    Prewrite,
+    Reads,
+    Settle,
+)
+from shardforge.shard.leader.validation import check_locks, check_reads, try_check_reads
 from shardforge.storage.damage import DamageError
 
 
@@ -53,10 +63,10 @@ class Deciding:
         self._told(outcome)
 
 
-def commit_now(
+def try_commit(
     leader: Leader,
     txn: TxnId,
-    roll: Timestamp,
+    lock_epoch: Timestamp,
     writes: Sequence[KeyValue],
     reads: Reads | None,
     told: Callable[[Outcome], None],
@@ -68,9 +78,9 @@ def commit_now(
     if not leader.open or leader.streams or (leader.late and txn in leader.late):
         return Timestamp(0)
     timestamp = leader.oracle.try_next()  # nobody runs between this and the marks
-    if timestamp is None or not leader.stands(txn, roll):
+    if timestamp is None or not leader.stands(txn, lock_epoch):
         return Timestamp(0)
-    if reads is not None and not unchanged_now(leader, txn, reads, timestamp):
+    if reads is not None and not try_check_reads(leader, txn, reads, timestamp):
         return Timestamp(0)
     commit = PendingCommit(txn, timestamp, [key for key, _ in writes])
     commit.timestamp = timestamp
@@ -82,14 +92,14 @@ def commit_now(
     return timestamp
 
 
-async def commit_all(leader: Leader, call: CommitAll) -> Answer:
-    """See `CommitAll`."""
+async def one_phase_commit(leader: Leader, call: OnePhaseCommit) -> Answer:
+    """See `OnePhaseCommit`."""
     known = await _earlier_decision(leader, call.txn, call.anchor) if call.txn in leader.late else None
     if known is not None:
         return known
     holder = leader.holder(call.txn)
     try:
-        await _mark(leader, holder, call.roll, call.anchor, call.writes)
+        await _mark(leader, holder, call.lock_epoch, call.anchor, call.writes)
         timestamp = leader.oracle.try_next() or await leader.oracle.next()
         return await _decide(leader, holder, call, timestamp)
     except (TransactionError, StorageError) as error:
@@ -97,18 +107,20 @@ async def commit_all(leader: Leader, call: CommitAll) -> Answer:
         raise
 
 
-async def mark(leader: Leader, call: Mark) -> Answer:
-    """See `Mark`."""
+async def prewrite(leader: Leader, call: Prewrite) -> Answer:
+    """See `Prewrite`."""
     holder = leader.holder(call.txn)
     if call.writes:
-        await _mark(leader, holder, call.roll, call.anchor, call.writes)
+        await _mark(leader, holder, call.lock_epoch, call.anchor, call.writes)
     else:
-        check_locks(leader, call.txn, call.roll)
+        check_locks(leader, call.txn, call.lock_epoch)
         await mark_large(leader, holder, call)
     return DONE
 
 
-async def _mark(leader: Leader, holder: Holder, roll: Timestamp, anchor: bytes, writes: Sequence[KeyValue]) -> None:
+async def _mark(
+    leader: Leader, holder: Holder, lock_epoch: Timestamp, anchor: bytes, writes: Sequence[KeyValue]
+) -> None:
     txn, pending = holder.txn, leader.pending
     keys = [key for key, _ in writes]
     leader.count(keys[0])
@@ -117,7 +129,7 @@ async def _mark(leader: Leader, holder: Holder, roll: Timestamp, anchor: bytes, 
     if leader.streams or pending.by_key.has_any(keys):
         await way_cleared(leader, holder, keys, resolved=False)
     leader.check_holder(holder)
-    check_locks(leader, txn, roll)
+    check_locks(leader, txn, lock_epoch)
     holder.writes = writes
     commit = pending.commits.get(txn)
     if commit is None:
@@ -154,12 +166,12 @@ def _refuse(holder: Holder, error: DatabaseError) -> None:
         holder.refusal = error
 
 
-async def _decide(leader: Leader, holder: Holder, call: CommitAll | Decide, timestamp: Timestamp) -> Answer:
+async def _decide(leader: Leader, holder: Holder, call: OnePhaseCommit | Decide, timestamp: Timestamp) -> Answer:
     txn, anchor = call.txn, call.anchor
     if call.reads is not None:
         await check_reads(leader, txn, call.reads, timestamp)
     leader.check_holder(holder)
-    check_locks(leader, txn, call.roll)
+    check_locks(leader, txn, call.lock_epoch)
     commit = leader.pending.commits.get(txn)
     if holder.refusal is not None or commit is None or commit.ending:
         raise holder.refusal or lost_locks()

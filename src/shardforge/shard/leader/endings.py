@@ -40,13 +40,13 @@ def finish(leader: Leader, call: Finish) -> Answer | Coroutine[Any, Any, Answer]
     """See `Finish`."""
     if call.abandoned:
         leader.late[call.txn] = True
-    if not call.ahead and leader.stands(call.txn, call.roll) and finish_now(leader, call.txn, call.timestamp):
+    if not call.ahead and leader.stands(call.txn, call.lock_epoch) and try_finish(leader, call.txn, call.timestamp):
         return DONE
     return _finish(leader, call)
 
 
 async def _finish(leader: Leader, call: Finish) -> Answer:
-    stood = leader.stands(call.txn, call.roll)
+    stood = leader.stands(call.txn, call.lock_epoch)
     await asyncio.wait({leader.tasks.spawn(finish_slowly(leader, call.txn, call.timestamp, ahead=call.ahead))})
     leader.check()
     if not stood:
@@ -54,7 +54,7 @@ async def _finish(leader: Leader, call: Finish) -> Answer:
     return DONE
 
 
-def finish_now(leader: Leader, txn: TxnId, timestamp: Timestamp) -> bool:
+def try_finish(leader: Leader, txn: TxnId, timestamp: Timestamp) -> bool:
     """End a small transaction; 0 aborts it. False: it takes `finish_slowly`."""
     holder, commit = leader.holders.get(txn), leader.pending.commits.get(txn)
     if holder is not None and (holder.busy or holder.streamed is not None or len(holder.locks) > LOCKS_A_TURN):

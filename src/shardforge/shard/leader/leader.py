@@ -1,7 +1,7 @@
 """The memory of one tenure, and the steps that its calls are made of. The next tenure begins with nothing.
 
 Invariant: the lock table has every lock that a living process believes to hold in the shard, unless that process has
-missed a roll call since the lock was granted. So one comparison checks all of a transaction's locks (rule R4).
+missed a reclaim since the lock was granted. So one comparison checks all of a transaction's locks (rule R4).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from shardforge.errors import DatabaseError, TransactionError, disk_full
-from shardforge.ids import Timestamp, TxnId, start_of
+from shardforge.ids import Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.scheduler.yielding import yield_now
@@ -27,7 +27,7 @@ from shardforge.shard.leader.locks import LockStrength, LockTable
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import Answer, Call, Describe, Drawn, Location, MovedError
 from shardforge.shard.leader.pauses import loads_paused
-from shardforge.shard.leader.request_rate import Load
+from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.lease import Lease
 from shardforge.shard.proposals import Done
 from shardforge.shard.reader import LargeRowError, ShardReader
@@ -96,10 +96,10 @@ class Leader(ShardReader):
         self.term = replica.led_term
         self.tenure = Timestamp(0)
         """The timestamp that it drew at its beginning. Nobody knows of it before."""
-        self.roll = Timestamp(0)
-        """The timestamp of the last roll call that counted."""
+        self.lock_epoch = Timestamp(0)
+        """The timestamp of the last reclaim that counted."""
         self.open = False
-        """Whether it deals with locks and commits: from the end of its first roll call to its own end (rule R6)."""
+        """Whether it deals with locks and commits: from the end of its first reclaim to its own end (rule R6)."""
         self.over = False
         self.lease = Lease(leaders.host, replica, leaders.clock)
         self.locks = LockTable()
@@ -114,7 +114,7 @@ class Leader(ShardReader):
         """Whether the shard may have records that no process will remove."""
         self.pausing_loads = 0
         self.listeners: list[CommitListener] = list(leaders.listeners)
-        self.load = Load(replica.id)
+        self.load = RequestRate(replica.id)
         self.garbage: deque[Superseded] = deque()
         self.tasks = Tasks()
         self.changed = Signal()
@@ -163,7 +163,7 @@ class Leader(ShardReader):
             self._leased = self.oracle.last
         return timestamp >= self.replica.collected
 
-    def newest_now(self, key: bytes) -> Entry | None:
+    def try_newest(self, key: bytes) -> Entry | None:
         """The newest committed version, if that is known without waiting (rule R2)."""
         commit = self.pending.by_key.get(key)
         if not self.lease.held() or (commit is not None and not commit.committed):
@@ -194,17 +194,17 @@ class Leader(ShardReader):
         commit.when_settled(settled.send)
         if commit.committed:
             self.replica.hurry()
-        access = self.leaders.access
-        stopped = commit.anchor and access.failure(access.router.shard_of(commit.anchor)) is not None
+        client = self.leaders.client
+        stopped = commit.anchor and client.failure(client.router.shard_of(commit.anchor)) is not None
         if not await settled.wait(0.0 if stopped else DECISION_SECONDS) and commit.anchor and not commit.ending:
-            await access.ask_at(commit.anchor, Describe())
+            await client.ask_at(commit.anchor, Describe())
         self.check()
 
     async def replaced(self, damage: DamageError) -> None:
         """Return when damaged files are repaired, or the tenure is over. Raises the damage when neither happens."""
-        end = self.leaders.access.now() + REPLACED_SECONDS
+        end = self.leaders.client.now() + REPLACED_SECONDS
         while not self.over and self.engine.damage is not None:
-            if self.replica.only_copy or not await self.changed.wait(end - self.leaders.access.now()):
+            if self.replica.only_copy or not await self.changed.wait(end - self.leaders.client.now()):
                 raise damage
 
     # ---- holders and their locks -----------------------------------------------------------------
@@ -224,11 +224,11 @@ class Leader(ShardReader):
         if self.holders.get(holder.txn) is not holder:
             raise lost_locks()
 
-    def stands(self, txn: TxnId, roll: int) -> bool:
-        """Whether the transaction's process lives, and has answered every roll call since that one (rules R4, R8)."""
-        start = start_of(txn)
+    def stands(self, txn: TxnId, lock_epoch: int) -> bool:
+        """Whether the transaction's process lives, and has answered every reclaim since that one (rules R4, R8)."""
+        start = incarnation_of(txn)
         missed: dict[int, Timestamp] = self.replica.ledger.missed
-        return start in self.oracle.members and roll >= missed.get(start, 0)
+        return start in self.oracle.members and lock_epoch >= missed.get(start, 0)
 
     def take(self, holder: Holder, key: bytes, strength: LockStrength, version: int) -> bool:
         """Lock a row if nobody is in the way."""

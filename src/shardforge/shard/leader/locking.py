@@ -9,7 +9,17 @@ from typing import Any, TypeAlias
 from shardforge.ids import INFINITY, TxnId
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import DONE, Answer, Drawn, Granted, LockFree, LockNext, LockRow, Patience, Unlock
+from shardforge.shard.leader.messages import (
+    DONE,
+    Answer,
+    Drawn,
+    Granted,
+    LockFree,
+    LockNext,
+    LockRow,
+    LockWaitPolicy,
+    Unlock,
+)
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
 from shardforge.shard.reader import LargeRowError
 from shardforge.storage.newest_cache import ABSENT, Entry
@@ -49,7 +59,7 @@ def _take_free(leader: Leader, holder: Holder, keys: Sequence[bytes], strength: 
     rows: list[tuple[bool, Entry] | None] = []
     size = 0
     for key in keys:
-        newest = leader.newest_now(key) if size < ANSWER_BYTES else None
+        newest = leader.try_newest(key) if size < ANSWER_BYTES else None
         if newest is None:
             rows.append(None)
         elif leader.take(holder, key, strength, newest[0]):
@@ -57,18 +67,18 @@ def _take_free(leader: Leader, holder: Holder, keys: Sequence[bytes], strength: 
             size += len(newest[1] or b"")
         else:
             rows.append((False, ABSENT))
-    return Granted(leader.roll, rows)
+    return Granted(leader.lock_epoch, rows)
 
 
 def lock_row(leader: Leader, call: LockRow) -> Answer | Coroutine[Any, Any, Answer]:
     """See `LockRow`. Raises 40P01, and 55P03 at the timeout."""
     holder = _at_step(leader, call.txn, call.step)
-    newest = leader.newest_now(call.key)
+    newest = leader.try_newest(call.key)
     if newest is not None:
-        if call.wait is Patience.FOR_ROW and newest[1] is None:
-            return Granted(leader.roll, [(False, newest)])
+        if call.wait is LockWaitPolicy.FOR_ROW and newest[1] is None:
+            return Granted(leader.lock_epoch, [(False, newest)])
         if leader.take(holder, call.key, call.strength, newest[0]):
-            return Granted(leader.roll, [(True, newest)])
+            return Granted(leader.lock_epoch, [(True, newest)])
     return _lock_in_turn(leader, holder, call)
 
 
@@ -78,7 +88,7 @@ async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Answer
     if not leader.take(holder, key, strength, 0):
         found = await _instead_of_waiting(leader, call)
         if found is not None:
-            return Granted(leader.roll, [(False, found)])
+            return Granted(leader.lock_epoch, [(False, found)])
         _check_step(leader, holder, call)
         if not leader.take(holder, key, strength, 0):
             holder.locks[key] = holder.locks.get(key) or 0  # a grant may come in the moment in which the holder ends
@@ -89,7 +99,7 @@ async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Answer
         await leader.leaders.host.heard()
     _check_step(leader, holder, call)
     holder.locks[key] = newest[0]
-    return Granted(leader.roll, [(True, newest)])
+    return Granted(leader.lock_epoch, [(True, newest)])
 
 
 def _check_step(leader: Leader, holder: Holder, call: LockRow) -> None:
@@ -100,16 +110,16 @@ def _check_step(leader: Leader, holder: Holder, call: LockRow) -> None:
 
 async def _instead_of_waiting(leader: Leader, call: LockRow) -> Entry | None:
     """The answer for a row that others hold, if the call does not wait for such a row."""
-    if call.wait is Patience.NEVER:
+    if call.wait is LockWaitPolicy.NEVER:
         return ABSENT
-    if call.wait is Patience.FOR_ROW:
+    if call.wait is LockWaitPolicy.FOR_ROW:
         # A row that is there is waited for at once: requests keep their order while its holder commits.
         with suppress(LargeRowError):
             if leader.newest(call.key)[1] is None:
                 newest = await version_of(leader, call.key, INFINITY)
                 return newest if newest[1] is None else None
     elif (
-        call.wait is Patience.UNLESS_STAYING
+        call.wait is LockWaitPolicy.UNLESS_STAYING
         and LockStrength.UPDATE not in dict(leader.locks.holders(call.key)).values()
     ):
         newest = await version_of(leader, call.key, INFINITY)

@@ -2,14 +2,14 @@
 
 The table answers at once (`acquire`) or queues a request (`enqueue`) whose `on_grant` is called when it is granted;
 whoever waits makes the future. It knows nothing of time, deadlock or durability: timeouts are `cancel`, cycles are
-`deadlock`, and the next leader fills its table by a roll call (rule R6).
+`deadlock`, and the next leader fills its table by a reclaim (rule R6).
 
 Invariant: no two holders of a row conflict, and no waiter could be granted without overtaking a
 conflicting waiter before it. A holder asking for more goes to the head of the queue: everything behind it
 would have to wait for it anyway. Who need not wait for the holders does not wait for those in the queue
 either, as in PostgreSQL: a foreign key's check would else wait, amid its transaction, for a DELETE that waits
 for another one, and more transactions would deadlock.
-Source: PostgreSQL 15, table 13.3 (row-level locks); src/backend/access/heap/README.tuplock.
+Source: PostgreSQL 15, table 13.3 (row-level locks); src/backend/client/heap/README.tuplock.
 PURE.
 """
 

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from shardforge.errors import ConsensusError, NetworkError
-from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp, TxnId
+from shardforge.ids import INFINITY, Bounds, NodeId, ShardId, Timestamp, TxnId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.command import Command, KeyValue
 from shardforge.shard.descriptor import ShardDescriptor
@@ -24,8 +24,6 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
 
 METHOD: Final = "shard"
-
-Bounds: TypeAlias = tuple[bytes, bytes]
 
 
 class MovedError(ConsensusError):
@@ -48,7 +46,7 @@ class _Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Call(_Message, frozen=True):
-    """A call that needs no locks. A new leader answers it during its roll call."""
+    """A call that needs no locks. A new leader answers it during its reclaim."""
 
 
 class TxnCall(Call, frozen=True):
@@ -137,7 +135,7 @@ class Salvaged(Answer, frozen=True, tag=113):
 class IntentsIn(TxnCall, frozen=True, tag=3):
     """Asks for what a large transaction has streamed into a span."""
 
-    roll: Timestamp
+    lock_epoch: Timestamp
     start: bytes
     end: bytes
     reverse: bool
@@ -240,7 +238,7 @@ class Description(Answer, frozen=True, tag=109):
 # ---- lock ----------------------------------------------------------------------------------------
 
 
-class Patience(enum.IntEnum):
+class LockWaitPolicy(enum.IntEnum):
     """When a request waits for a row that others hold."""
 
     NEVER = 0
@@ -257,7 +255,7 @@ class LockRow(TxnCall, frozen=True, tag=8):
     step: int
     key: bytes
     strength: LockStrength
-    wait: Patience
+    wait: LockWaitPolicy
     timeout_ms: int
     began_us: int
 
@@ -273,8 +271,8 @@ class LockFree(TxnCall, frozen=True, tag=9):
 class Granted(Answer, frozen=True, tag=110):
     """For each key, whether it is locked, and its newest version. None: only `LockRow` can tell."""
 
-    roll: Timestamp
-    """The leader's last roll call. The locks stand until their process misses a later one (rule R4)."""
+    lock_epoch: Timestamp
+    """The leader's last reclaim. The locks stand until their process misses a later one (rule R4)."""
     rows: Sequence[tuple[bool, Entry] | None]
 
 
@@ -312,21 +310,21 @@ class Reads(msgspec.Struct, frozen=True, array_like=True):
     spans: list[Bounds]
 
 
-class CommitAll(TxnCall, frozen=True, tag=11):
-    """The whole COMMIT of a transaction in one shard: `Mark`, a timestamp, and `Decide`."""
+class OnePhaseCommit(TxnCall, frozen=True, tag=11):
+    """The whole COMMIT of a transaction in one shard: `Prewrite`, a timestamp, and `Decide`."""
 
-    roll: Timestamp
-    """The roll call under which its oldest lock in the shard was granted; INFINITY if it has none."""
+    lock_epoch: Timestamp
+    """The reclaim under which its oldest lock in the shard was granted; INFINITY if it has none."""
     anchor: bytes
     writes: Sequence[KeyValue]
     reads: Reads | None
     early: bool
 
 
-class Mark(TxnCall, frozen=True, tag=12):
+class Prewrite(TxnCall, frozen=True, tag=12):
     """The first round: marks the writes, and what was streamed. A shard without the anchor replicates intents."""
 
-    roll: Timestamp
+    lock_epoch: Timestamp
     anchor: bytes
     writes: Sequence[KeyValue]
     floor: Timestamp = Timestamp(0)
@@ -336,7 +334,7 @@ class Mark(TxnCall, frozen=True, tag=12):
 class Check(TxnCall, frozen=True, tag=13):
     """Rule R3: the locks stand, and nothing that was read has changed up to the commit timestamp."""
 
-    roll: Timestamp
+    lock_epoch: Timestamp
     timestamp: Timestamp
     reads: Reads | None
 
@@ -344,7 +342,7 @@ class Check(TxnCall, frozen=True, tag=13):
 class Decide(TxnCall, frozen=True, tag=14):
     """The second round, in the tenure that has marked the anchor: a `Check`, and then the record."""
 
-    roll: Timestamp
+    lock_epoch: Timestamp
     anchor: bytes
     timestamp: Timestamp
     reads: Reads | None
@@ -364,7 +362,7 @@ class Finish(TxnCall, frozen=True, tag=15):
     """The transaction is over: its intents become versions, or go if the timestamp is 0, and its locks are free."""
 
     timestamp: Timestamp
-    roll: Timestamp = INFINITY
+    lock_epoch: Timestamp = INFINITY
     """Given by one that wrote nothing, which is refused unless its locks have stood until now."""
     ahead: bool = False
     """Whether the timestamp was reserved, so that the oracle may not have come to it."""
@@ -416,7 +414,7 @@ class Unmark(TxnCall, frozen=True, tag=52):
     """Takes back an undecided attempt to commit files: they go with the mark, and the streamed intents stay."""
 
     step: int
-    roll: Timestamp
+    lock_epoch: Timestamp
 
 
 class Order(Call, frozen=True, tag=21):

@@ -1,7 +1,7 @@
 """What lost processes and lost messages leave in a shard: locks, marks, intents and records.
 
 A leader asks the processes of its older holders whether these still live. Where somebody is kept waiting, that is a
-roll call: a process that does not answer loses its locks. Intents without a holder end as their record says, which
+reclaim: a process that does not answer loses its locks. Intents without a holder end as their record says, which
 becomes "aborted" if there is none (rule R5).
 """
 
@@ -14,15 +14,15 @@ from itertools import groupby
 from typing import Any, Final
 
 from shardforge.errors import NetworkError
-from shardforge.ids import Timestamp, TxnId, start_of
+from shardforge.ids import Bounds, Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.client import Access
+from shardforge.shard.client import ShardClient
 from shardforge.shard.command import WINDOW_RECORD
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.leader.endings import finish_slowly, forget_records
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import Bounds, ForgetRecords, ListMarked, Settle
+from shardforge.shard.leader.messages import ForgetRecords, ListMarked, Settle
 from shardforge.shard.leader.reclaim import LIVING, count_missed
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Sparse
@@ -59,14 +59,14 @@ class Orphans:
         urgent: set[int] = set()
         for txn, holder in leader.holders.items():
             holder.looks += 1
-            start = start_of(txn)
+            start = incarnation_of(txn)
             if holder.looks >= OLD_LOOKS and (contended or _is_awaited(leader, txn)):
                 urgent.add(start)
             elif holder.looks % QUIET_LOOKS and start in leader.oracle.members:
                 continue
             old.setdefault(start, []).append(txn)
         for start, txns in old.items():
-            kind = "roll call" if start in urgent else "question"
+            kind = "reclaim" if start in urgent else "question"
             self._begin(kind, start, partial(self._ask, start, txns, urgent=start in urgent))
         self._settle_intents()
         if leader.has_strays:
@@ -86,10 +86,10 @@ class Orphans:
         except NetworkError:
             if not urgent or not any(txn in leader.holders for txn in txns):
                 raise
-            roll = await leader.oracle.next()
-            await count_missed(leader, [start], roll)
-            leader.roll = max(leader.roll, roll)
-            txns, living = [txn for txn in leader.holders if start_of(txn) == start], set()
+            lock_epoch = await leader.oracle.next()
+            await count_missed(leader, [start], lock_epoch)
+            leader.lock_epoch = max(leader.lock_epoch, lock_epoch)
+            txns, living = [txn for txn in leader.holders if incarnation_of(txn) == start], set()
         gone = [txn for txn in txns if txn not in living and txn in leader.holders]
         leader.late.update(dict.fromkeys(gone, True))
         for txn in gone:
@@ -112,7 +112,7 @@ class Orphans:
 
     async def _settle(self, commit: PendingCommit) -> None:
         leader = self._leader
-        decided = await leader.leaders.access.ask_at(commit.anchor, Settle(commit.txn, commit.anchor))
+        decided = await leader.leaders.client.ask_at(commit.anchor, Settle(commit.txn, commit.anchor))
         leader.late[commit.txn] = True
         leader.leaders.orphans_resolved += 1
         await finish_slowly(leader, commit.txn, decided.timestamp, ahead=True)
@@ -137,12 +137,12 @@ class Orphans:
             return True
         await leader.oracle.refresh()
         living: set[TxnId] = set()
-        for start, txns in groupby(sorted(anchors), start_of):
+        for start, txns in groupby(sorted(anchors), incarnation_of):
             living |= await self._living(start, list(txns))
-        needed = living | await marked_in(leader.leaders.access, [(KEY_SPACE_START, KEY_SPACE_END)])
+        needed = living | await marked_in(leader.leaders.client, [(KEY_SPACE_START, KEY_SPACE_END)])
         forget_records(leader, ForgetRecords([record for record in anchors.items() if record[0] not in needed]))
         return not any(
-            txn in leader.late or start_of(txn) not in leader.oracle.members for txn in needed & anchors.keys()
+            txn in leader.late or incarnation_of(txn) not in leader.oracle.members for txn in needed & anchors.keys()
         )
 
 
@@ -151,6 +151,6 @@ def _is_awaited(leader: Leader, txn: TxnId) -> bool:
     return commit is not None and commit.is_awaited
 
 
-async def marked_in(access: Access, spans: Iterable[Bounds]) -> set[TxnId]:
+async def marked_in(client: ShardClient, spans: Iterable[Bounds]) -> set[TxnId]:
     """The transactions with marks or intents in the spans' shards. Their records have to stay."""
-    return {txn for _, marked in await access.ask_over(spans, ListMarked()) for txn in marked.txns}
+    return {txn for _, marked in await client.ask_over(spans, ListMarked()) for txn in marked.txns}

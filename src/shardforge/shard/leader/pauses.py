@@ -28,7 +28,7 @@ async def loads_paused(leader: Leader, seconds: float) -> AsyncIterator[None]:
 
     Nobody is held back for a transaction that is still open. Raises 57P03 when one is open after so many seconds.
     """
-    now, clock = leader.leaders.access.now, leader.leaders.clock
+    now, clock = leader.leaders.client.now, leader.leaders.clock
     began = now()
     leader.pausing_loads += 1
     try:

@@ -12,13 +12,12 @@ from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
+from shardforge.ids import INFINITY, Bounds, NodeId, Timestamp, TxnId
 from shardforge.scheduler.yielding import ROWS, each, preemptible, run_preemptible, yield_now, yield_point
 from shardforge.shard.command import KeyValue, intent_at
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.leader.messages import (
     Answer,
-    Bounds,
     Changed,
     Close,
     ClosedAt,
@@ -113,7 +112,7 @@ async def version_of(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry:
 
 def _small_version(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry | None:
     try:
-        return leader.version_now(key, timestamp)
+        return leader.try_version(key, timestamp)
     except LargeRowError:
         return None
 
@@ -127,7 +126,7 @@ def read_keys(leader: Leader, call: ReadKeys) -> Answer | Coroutine[Any, Any, An
     try:
         for key in call.keys:
             leader.count(key)
-            found.append(leader.version_now(key, call.timestamp))
+            found.append(leader.try_version(key, call.timestamp))
     except LargeRowError:
         return _read_keys_slowly(leader, call)
     return Found(found, _read_index(leader, call.timestamp))
@@ -314,7 +313,7 @@ async def intents_in(leader: Leader, call: IntentsIn) -> Answer:
     found: dict[TxnId, Values] = {call.txn: {}}
     low, high = await run_preemptible(_add_intents, leader, call.start, call.end, found, call.reverse)
     leader.check()
-    if not leader.stands(call.txn, call.roll):
+    if not leader.stands(call.txn, call.lock_epoch):
         raise lost_locks()
     return Intents(low, high, found[call.txn])
 

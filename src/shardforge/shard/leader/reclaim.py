@@ -1,6 +1,6 @@
 """Rule R6: a new leader asks every process for its locks. One that does not answer in time loses those in this shard.
 
-A missed roll call is written into the shard's ledger, or the next leader would give a lost lock back.
+A missed reclaim is written into the shard's ledger, or the next leader would give a lost lock back.
 Those who have answered are not.
 """
 
@@ -35,25 +35,27 @@ AGAIN_SECONDS_MAX: Final = 1.0
 log = logging.getLogger("shardforge.shard")
 
 
-class Claim(msgspec.Struct, frozen=True, array_like=True):
+class ReclaimedLock(msgspec.Struct, frozen=True, array_like=True):
     """A living transaction's share in a shard, or a part of it."""
 
     txn: TxnId
-    roll: Timestamp
+    lock_epoch: Timestamp
     streaming: bool
     """Whether it has not begun to commit, so that its intents need no marks."""
     locks: Sequence[tuple[bytes, LockStrength, int]]
     """The key, the strength and the version of each."""
 
 
-ROLL_CALL: Final = Method("shard.roll_call", tuple[int, Location, int], tuple[list[Claim], bool], ANSWER_SECONDS)
-"""Asks the process of a start number for a page of its claims, and whether more follow."""
+LOCK_RECLAIM: Final = Method(
+    "shard.roll_call", tuple[int, Location, int], tuple[list[ReclaimedLock], bool], ANSWER_SECONDS
+)
+"""Asks the process of an incarnation for a page of its claims, and whether more follow."""
 LIVING: Final = Method("shard.living", list[TxnId], list[TxnId], ANSWER_SECONDS)
 """Asks a process which of these transactions have not ended."""
 
 
 async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
-    """Find the shard's intents, draw the tenure, call the roll, and open. `former`: the node that led before."""
+    """Find the shard's intents, draw the tenure, reclaim the locks, and open. `former`: the node that led before."""
     leaders, pause = leader.leaders, AGAIN_SECONDS
     while not leader.tenure:
         try:
@@ -64,7 +66,7 @@ async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
                 leaders.host.resign_where_damaged()
             await leaders.clock.sleep(pause)
             pause = min(2 * pause, AGAIN_SECONDS_MAX)
-    leaders.access.learn(leader.location, leader)
+    leaders.client.learn(leader.location, leader)
     # A process that joins from now on has no lock of an earlier leader: these grant none without their lease.
     members = leader.oracle.members
     asked = {start: leader.tasks.spawn(_claims_of(leader, start, node)) for start, node in members.items()}
@@ -80,7 +82,7 @@ async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
     for start, task in asked.items():
         for claim in () if start in missed else task.result():
             await _accept(leader, claim)
-    leader.roll, leader.open = leader.tenure, True
+    leader.lock_epoch, leader.open = leader.tenure, True
     leader.changed.send()
 
 
@@ -102,7 +104,7 @@ async def _take_office(leader: Leader, *, first: bool) -> None:
 @contextmanager
 def _awaited(leader: Leader) -> Iterator[None]:
     """Keep the shard's callers from giving up. Finding the intents of a large transaction may take long."""
-    recovering, location = leader.leaders.access.recovering, leader.location
+    recovering, location = leader.leaders.client.recovering, leader.location
     recovering.append(location)
     try:
         yield
@@ -110,20 +112,20 @@ def _awaited(leader: Leader) -> Iterator[None]:
         recovering.remove(location)
 
 
-async def _claims_of(leader: Leader, start: int, node: NodeId) -> list[Claim]:
-    claims: list[Claim] = []
+async def _claims_of(leader: Leader, start: int, node: NodeId) -> list[ReclaimedLock]:
+    claims: list[ReclaimedLock] = []
     page, more = 0, True
     while more:
-        some, more = await leader.leaders.calls.to(node, ROLL_CALL, (start, leader.location, page))
+        some, more = await leader.leaders.calls.to(node, LOCK_RECLAIM, (start, leader.location, page))
         claims += some
         page += 1
         await yield_now()
     return claims
 
 
-async def _accept(leader: Leader, claim: Claim) -> None:
-    if not leader.stands(claim.txn, claim.roll):
-        # A merged shard has the missed roll calls of both halves, so one of them may cost a lock of the other half.
+async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
+    if not leader.stands(claim.txn, claim.lock_epoch):
+        # A merged shard has the missed reclaims of both halves, so one of them may cost a lock of the other half.
         leader.leaders.locks_lost += bool(leader.descriptor.absorbed)
         return
     if leader.late.get(claim.txn):
@@ -140,12 +142,12 @@ async def _accept(leader: Leader, claim: Claim) -> None:
         await yield_now()
 
 
-async def count_missed(leader: Leader, starts: Sequence[int], roll: Timestamp) -> None:
+async def count_missed(leader: Leader, starts: Sequence[int], lock_epoch: Timestamp) -> None:
     """Write down that processes have lost the locks that they got before a timestamp."""
     members = leader.oracle.members
-    log.info("shard %d: nodes %s miss the roll call", leader.replica.id, [members.get(start) for start in starts])
+    log.info("shard %d: nodes %s miss the reclaim", leader.replica.id, [members.get(start) for start in starts])
     dead = [start for start in leader.replica.ledger.missed if start not in members]
     try:
-        await leader.log(Miss(roll, starts, dead))
+        await leader.log(Miss(lock_epoch, starts, dead))
     finally:  # the next leader may apply the entry
         leader.leaders.locks_lost += len(starts)

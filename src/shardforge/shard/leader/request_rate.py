@@ -13,7 +13,7 @@ from shardforge.ids import NodeId, ShardId
 SAMPLE: Final = 512
 
 
-class Load:
+class RequestRate:
     """The requests of one tenure."""
 
     def __init__(self, shard: ShardId) -> None:

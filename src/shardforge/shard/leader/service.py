@@ -8,11 +8,11 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from shardforge.errors import TransactionError
-from shardforge.ids import NodeId, ShardId, start_of
+from shardforge.ids import NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
 from shardforge.scheduler.waiting import settle
 from shardforge.shard.calls import Calls
-from shardforge.shard.client import Access
+from shardforge.shard.client import ShardClient
 from shardforge.shard.command import Command, Outcome
 from shardforge.shard.leader import bulk_loads, commits, endings, locking, messages, orphans, reads, stored, validation
 from shardforge.shard.leader.garbage import GarbageCollector
@@ -37,7 +37,7 @@ class Leaders:
 
     def __init__(
         self,
-        access: Access,
+        client: ShardClient,
         authority: Authority,
         oracle: Oracle,
         calls: Calls,
@@ -46,8 +46,8 @@ class Leaders:
         retention_us: int,
         remote_filters: RemoteFilters,
     ) -> None:
-        self.host = access.host
-        self.access = access
+        self.host = client.host
+        self.client = client
         self.authority = authority
         self.oracle = oracle
         self.calls = calls
@@ -60,11 +60,11 @@ class Leaders:
         self.listeners: list[CommitListener] = []
         self.waits = LockWaits()
         self.garbage = GarbageCollector(self.led, oracle, clock, retention_us, self.host.lacks_space)
-        self.roll_calls = 0
+        self.reclaims = 0
         self.locks_lost = 0
-        """Roll calls that a process has missed, and commits that were aborted for its silence."""
+        """Reclaims that a process has missed, and commits that were aborted for its silence."""
         self.orphans_resolved = 0
-        self._inbox = Inbox(self.led, access.network)
+        self._inbox = Inbox(self.led, client.network)
         self._orphans: dict[ShardId, Orphans] = {}
         self._former: dict[ShardId, NodeId] = {}
         """The other node that has last led each shard."""
@@ -87,8 +87,8 @@ class Leaders:
             messages.LockFree: locking.lock_free,
             messages.LockNext: locking.lock_next,
             messages.Unlock: locking.unlock,
-            messages.CommitAll: commits.commit_all,
-            messages.Mark: commits.mark,
+            messages.OnePhaseCommit: commits.one_phase_commit,
+            messages.Prewrite: commits.prewrite,
             messages.Check: validation.check,
             messages.Decide: commits.decide,
             messages.Inquire: commits.inquire,
@@ -122,7 +122,7 @@ class Leaders:
         return answer if isinstance(answer, Answer) else self._answer_later(leader, call, answer)
 
     def _takes(self, leader: Leader, call: Call) -> bool:
-        if isinstance(call, TxnCall) and not (leader.open and start_of(call.txn) in self.oracle.members):
+        if isinstance(call, TxnCall) and not (leader.open and incarnation_of(call.txn) in self.oracle.members):
             return False
         return not leader.over and leader.lease.held()
 
@@ -155,7 +155,7 @@ class Leaders:
                 await leader.changed.wait()
             else:
                 await self.oracle.refresh()  # the process may have joined a moment ago
-                if start_of(call.txn) not in self.oracle.members:
+                if incarnation_of(call.txn) not in self.oracle.members:
                     raise declared_dead()
 
     # ---- tenures ---------------------------------------------------------------------------------
@@ -185,7 +185,7 @@ class Leaders:
             leader = self.led[shard] = Leader(self, replica)
             self._orphans[shard] = Orphans(leader)
             self.garbage.adopt(leader)
-            self.roll_calls += 1
+            self.reclaims += 1
             _ = leader.tasks.spawn(self._begin(leader, self._former.pop(shard, None)))
 
     async def _begin(self, leader: Leader, former: NodeId | None) -> None:
@@ -194,9 +194,9 @@ class Leaders:
 
     def _end(self, leader: Leader) -> None:
         del self.led[leader.replica.id], self._orphans[leader.replica.id]
-        handle = self.access.router.shard_of(leader.descriptor.span.start)
+        handle = self.client.router.shard_of(leader.descriptor.span.start)
         if handle.leader is leader:
-            self.access.forget(handle)
+            self.client.forget(handle)
         self.garbage.inherit(leader)
         leader.end()
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from shardforge.ids import INFINITY
+from shardforge.ids import INFINITY, Bounds
 from shardforge.scheduler.yielding import run_preemptible, yield_point
-from shardforge.shard.leader.messages import Answer, Bounds, Call
+from shardforge.shard.leader.messages import Answer, Call
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.estimation import Amount, Owns, amount_of

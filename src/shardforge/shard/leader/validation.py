@@ -25,14 +25,14 @@ async def check(leader: Leader, call: Check) -> Answer:
     """See `Check`. Raises 40001."""
     if call.reads is not None:
         await check_reads(leader, call.txn, call.reads, call.timestamp)
-    check_locks(leader, call.txn, call.roll)
+    check_locks(leader, call.txn, call.lock_epoch)
     return DONE
 
 
-def check_locks(leader: Leader, txn: TxnId, roll: Timestamp) -> None:
+def check_locks(leader: Leader, txn: TxnId, lock_epoch: Timestamp) -> None:
     """Raise 40001 unless the transaction has held its locks without a break (rule R4)."""
     leader.check()
-    if not leader.stands(txn, roll):
+    if not leader.stands(txn, lock_epoch):
         raise lost_locks()
 
 
@@ -56,7 +56,7 @@ async def check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp
         raise _dependency_failure()
 
 
-def unchanged_now(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) -> bool:
+def try_check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) -> bool:
     """Whether `check_reads` passes without letting others run."""
     checking = check_reads(leader, txn, reads, until)
     try:

@@ -14,13 +14,13 @@ from itertools import count
 from typing import Final, Protocol, TypeAlias
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import NodeId, Timestamp
+from shardforge.ids import Bounds, NodeId, Timestamp
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
 from shardforge.shard.calls import Method
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import Answer, Bounds, Call
+from shardforge.shard.leader.messages import Answer, Call
 from shardforge.shard.leader.service import Leaders
 
 PAGE_HINTS = 5000
@@ -165,7 +165,7 @@ class Watches:
         self._numbers = count(leaders.clock.wall_us() + 1)  # watches of the node's last run may still be there
         leaders.handle(Pull, self._on_pull)
         leaders.calls.answer(WAKE, self._on_wake)
-        leaders.access.listeners.append(self._on_map)
+        leaders.client.listeners.append(self._on_map)
 
     def subscribe(self, subscriber: Subscriber) -> int:
         """The number by which a new subscriber pulls."""

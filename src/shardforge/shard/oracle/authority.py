@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import ConsensusError
-from shardforge.ids import STARTS_MAX, NodeId, Timestamp
+from shardforge.ids import INCARNATIONS_MAX, NodeId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.shard.command import WINDOW_ANCHOR, WINDOW_RECORD, Enrol, Outcome, Window, record_of
@@ -25,8 +25,8 @@ from shardforge.shard.leader.messages import MovedError
 from shardforge.shard.lease import Lease
 from shardforge.shard.ledger import Roster
 from shardforge.shard.oracle.cluster_time import JUMP_US, ClusterTime
-from shardforge.shard.oracle.horizon import Hold, Horizon, holds_in, horizon_of
-from shardforge.shard.oracle.messages import Draw, Join, Leave, News, Renew, Reserve
+from shardforge.shard.oracle.horizon import Horizon, ProtectedTimestamp, holds_in, horizon_of
+from shardforge.shard.oracle.messages import Allocate, Join, Leave, News, Renew, Reserve
 from shardforge.shard.oracle.timeline import Segment, Timeline
 from shardforge.shard.oracle.timeline_records import forgetting, recording, timeline_in
 from shardforge.shard.oracle.timestamps import TimestampOracle
@@ -58,7 +58,7 @@ class Term:
         self.silences: dict[int, float] = {}
         """For how many seconds each process was listened to in vain."""
         self.readers: dict[int, Timestamp] = {}
-        self.holds: tuple[int, list[Hold]] = (0, [])
+        self.holds: tuple[int, list[ProtectedTimestamp]] = (0, [])
         """The holds as of an entry."""
         self.enrolling = False
         """Whether a change of the roster is in the log."""
@@ -124,7 +124,7 @@ class Authority:
 
     @staticmethod
     def _news(
-        term: Term, numbers: Sequence[int], call: Draw | Renew | None = None, horizon: Horizon | None = None
+        term: Term, numbers: Sequence[int], call: Allocate | Renew | None = None, horizon: Horizon | None = None
     ) -> News:
         """The answer, with what the caller lacks of the roster and the timeline, as far as its call tells."""
         roster = term.meta.ledger.roster
@@ -194,12 +194,12 @@ class Authority:
             term.timestamps.extend(bound)
             self._extended.send()
 
-    def draw(self, call: Draw) -> News | Coroutine[Any, Any, News]:
-        """See `Draw`."""
+    def draw(self, call: Allocate) -> News | Coroutine[Any, Any, News]:
+        """See `Allocate`."""
         self.requests += 1
-        return self._draw_now(call) or self._draw_later(call)
+        return self._try_allocate(call) or self._draw_later(call)
 
-    def _draw_now(self, call: Draw) -> News | None:
+    def _try_allocate(self, call: Allocate) -> News | None:
         term = self.term
         if term is None or not term.lease.held():
             return None
@@ -213,17 +213,17 @@ class Authority:
             numbers.append(drawn)
         return self._news(term, numbers, call)
 
-    async def _draw_later(self, call: Draw) -> News:
+    async def _draw_later(self, call: Allocate) -> News:
         while True:
             await self._leased()
-            news = self._draw_now(call)
+            news = self._try_allocate(call)
             if news is not None:
                 return news
             await self._extended.wait(LOOK_SECONDS / 10)
 
     async def reserve(self, call: Reserve) -> News:
         """See `Reserve`."""
-        await self._draw_later(Draw(0, 1))  # the distance counts from the clock
+        await self._draw_later(Allocate(0, 1))  # the distance counts from the clock
         term = await self._leased()
         reserved = term.timestamps.reserve(call.distance_us)
         return self._news(term, [] if reserved is None else [reserved])
@@ -236,9 +236,9 @@ class Authority:
         roster = term.meta.ledger.roster
         if roster.start_at(call.node) != call.former or call.node in self.excluded:
             return self._news(term, [])
-        start = roster.last_start % STARTS_MAX + 1
+        start = roster.last_start % INCARNATIONS_MAX + 1
         while start in roster.members:
-            start = start % STARTS_MAX + 1
+            start = start % INCARNATIONS_MAX + 1
         await self._enrol(term, [call.former], {start: call.node})
         return self._news(term, [start])
 

@@ -14,13 +14,13 @@ from typing import Final, cast
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.scheduler.waiting import Tasks, settle
-from shardforge.shard.client import Access, Shard
+from shardforge.shard.client import Shard, ShardClient
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.messages import Call, MovedError
 from shardforge.shard.ledger import Roster
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.horizon import Horizon
-from shardforge.shard.oracle.messages import Draw, Leave, News, Reserve
+from shardforge.shard.oracle.messages import Allocate, Leave, News, Reserve
 from shardforge.shard.oracle.timeline import Timeline
 
 UNDER_WAY_MAX: Final = 4
@@ -29,7 +29,7 @@ UNDER_WAY_MAX: Final = 4
 class Oracle:
     """One node's. What waits raises ConsensusError 57P03 when there is no controller for long."""
 
-    def __init__(self, authority: Authority, access: Access, tasks: Tasks) -> None:
+    def __init__(self, authority: Authority, client: ShardClient, tasks: Tasks) -> None:
         self.last = Timestamp(0)
         """The newest timestamp that this process has heard of. Every one that is drawn from now on is above it."""
         self.roster = Roster()
@@ -41,7 +41,7 @@ class Oracle:
         self.listeners: list[Callable[[], None]] = []
         """Each is called when the roster has changed."""
         self._authority = authority
-        self._access = access
+        self._client = client
         self._tasks = tasks
         self._waiting: list[asyncio.Future[Timestamp]] = []
         self._reading = False
@@ -107,12 +107,12 @@ class Oracle:
 
     async def _news(self, call: Call) -> News:
         news: News | None = None
-        if self._authority.term is not None and isinstance(call, Draw):  # the meta shard's tenure begins with one
+        if self._authority.term is not None and isinstance(call, Allocate):  # the meta shard's tenure begins with one
             with suppress(MovedError):
                 drawn = self._authority.draw(call)
                 news = drawn if isinstance(drawn, News) else await drawn
         if news is None:
-            news = cast("News", await self._access.ask_at(META_START, call))
+            news = cast("News", await self._client.ask_at(META_START, call))
         self.hear(news.last)
         if news.segments:
             self.timeline = self.timeline.extended(news.segments)
@@ -148,12 +148,14 @@ class Oracle:
         self._reading = True
         return await self.next()
 
-    def _draw(self, count: int, after: int = 0, shards: Sequence[Shard] = ()) -> Draw:
+    def _draw(self, count: int, after: int = 0, shards: Sequence[Shard] = ()) -> Allocate:
         tenures = [(shard.id, shard.tenure) for shard in shards]
-        return Draw(self.roster.version, count, Timestamp(after), self.timeline.newest, self._access.host.node, tenures)
+        return Allocate(
+            self.roster.version, count, Timestamp(after), self.timeline.newest, self._client.host.node, tenures
+        )
 
     async def _timestamps(self, count: int) -> Sequence[int]:
-        shards = self._access.read_lately() if self._reading else []
+        shards = self._client.read_lately() if self._reading else []
         self._reading = False
         news = await self._news(self._draw(count, 0, shards))
         for shard, index in zip(shards, news.indexes, strict=False):

@@ -15,7 +15,7 @@ from shardforge.storage.engine import Reader
 HOLDS_START: Final = meta_key("hold")
 
 
-class Hold(msgspec.Struct, frozen=True, array_like=True):
+class ProtectedTimestamp(msgspec.Struct, frozen=True, array_like=True):
     """A backup's row in the meta shard: which versions are kept, and until when (`txn.holds`)."""
 
     timestamp: Timestamp
@@ -27,7 +27,7 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
     """The timestamp from which its time counts."""
 
 
-decode_hold: Final = msgspec.msgpack.Decoder(Hold).decode
+decode_hold: Final = msgspec.msgpack.Decoder(ProtectedTimestamp).decode
 
 
 class Horizon(msgspec.Struct, frozen=True, array_like=True):
@@ -43,12 +43,14 @@ class Horizon(msgspec.Struct, frozen=True, array_like=True):
     """Which disks are so full that only deletes go on."""
 
 
-def holds_in(meta: Reader) -> list[Hold]:
+def holds_in(meta: Reader) -> list[ProtectedTimestamp]:
     """The holds in the meta shard's engine."""
     return [decode_hold(value) for _, _, value in mvcc.scan(meta, HOLDS_START, prefix_end(HOLDS_START), INFINITY)]
 
 
-def horizon_of(readers: Iterable[Timestamp], holds: Sequence[Hold], *, lacks_space: bool, full: str) -> Horizon:
+def horizon_of(
+    readers: Iterable[Timestamp], holds: Sequence[ProtectedTimestamp], *, lacks_space: bool, full: str
+) -> Horizon:
     """The horizon, from the oldest reader of each process."""
     oldest = min([*readers, *(hold.timestamp for hold in holds if hold.versions)], default=Timestamp(0))
     deletions = min((hold.timestamp for hold in holds if not hold.versions), default=Timestamp(0))

@@ -11,7 +11,7 @@ from shardforge.shard.oracle.horizon import Horizon
 from shardforge.shard.oracle.timeline import Segment
 
 
-class Draw(Call, frozen=True, tag=30):
+class Allocate(Call, frozen=True, tag=30):
     """Asks for timestamps above `after`, which may be one that was reserved. INFINITY is whichever is reserved."""
 
     version: int
@@ -32,7 +32,7 @@ class Reserve(Call, frozen=True, tag=31):
 
 
 class Join(Call, frozen=True, tag=32):
-    """Asks for a start number in place of the one that the node has, or of 0. So a late copy ends no later run."""
+    """Asks for an incarnation in place of the one that the node has, or of 0. So a late copy ends no later run."""
 
     node: NodeId
     former: int
@@ -45,7 +45,7 @@ class Renew(Call, frozen=True, tag=33):
     start: int
     oldest: Timestamp
     segment: Timestamp = INFINITY
-    """As in `Draw`."""
+    """As in `Allocate`."""
 
 
 class Leave(Call, frozen=True, tag=34):
@@ -56,7 +56,7 @@ class Leave(Call, frozen=True, tag=34):
 
 class News(Answer, frozen=True, tag=130):
     numbers: Sequence[int]
-    """The timestamps, or the start number that was given or renewed. Empty: the call was refused."""
+    """The timestamps, or the incarnation that was given or renewed. Empty: the call was refused."""
     last: Timestamp
     roster: Roster | None
     """None where the caller has this one."""
@@ -64,4 +64,4 @@ class News(Answer, frozen=True, tag=130):
     segments: Sequence[Segment] | None = ()
     """What the caller's timeline lacks up to `last`; None if the answer does not tell."""
     indexes: Sequence[int] = ()
-    """The read index of the last timestamp in each of a `Draw`'s shards; see `Found`. It may be left empty."""
+    """The read index of the last timestamp in each of a `Allocate`'s shards; see `Found`. It may be left empty."""

@@ -62,7 +62,7 @@ def rebuild_catalog(
         engine.close()
         raise
     if lost:  # without a roster every process joins again, and reads the catalog that is left
-        engine.write([mvcc.put_kept_from(wall_us), put_ledger(Ledger())])
+        engine.write([mvcc.put_gc_threshold(wall_us), put_ledger(Ledger())])
     engine.flush()
     directory.use_folder(path)
     return engine, lost
@@ -118,7 +118,7 @@ def put_own_records(engine: Engine, shard: ShardDescriptor, node: NodeId, log: S
         [
             put_description(shard),
             mvcc.put_membership(encode_membership(ConfState(voters=(node,)))),
-            mvcc.put_kept_from(wall_us),
+            mvcc.put_gc_threshold(wall_us),
             put_ledger(Ledger()),
             mvcc.put_applied(encode_applied(Applied(last, log.term(last) or 0))),
         ]

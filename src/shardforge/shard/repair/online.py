@@ -24,7 +24,7 @@ from shardforge.shard.consensus import LogReader, encode_membership, found
 from shardforge.shard.log import ShardLog
 from shardforge.shard.machine import StateMachine
 from shardforge.shard.past_outcomes import changes_rows_only
-from shardforge.shard.replica_context import Surroundings
+from shardforge.shard.replica_context import ReplicaContext
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineError
@@ -54,14 +54,14 @@ class Repair:
         replica: Replica,
         log: ShardLog,
         reader: LogReader,
-        surroundings: Surroundings,
+        context: ReplicaContext,
         replaced: Callable[[], None],
     ) -> None:
         """`replaced` is called when another engine, durable as it is, has taken the damaged one's place."""
         self._replica = replica
         self._log = log
         self._reader = reader
-        self._with = surroundings
+        self._with = context
         self._replaced = replaced
         self._since: float | None = None
         """When the damage was met that is being repaired."""

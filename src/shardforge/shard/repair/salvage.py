@@ -233,7 +233,13 @@ def _damaged_engine(
 def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
     """Whether the engine says what it has applied, and for whom."""
     try:
-        applied_of(engine), membership_of(engine), described(engine, shard), mvcc.kept_from(engine), ledger_of(engine)
+        (
+            applied_of(engine),
+            membership_of(engine),
+            described(engine, shard),
+            mvcc.gc_threshold(engine),
+            ledger_of(engine),
+        )
     except DamageError:
         return False
     return True

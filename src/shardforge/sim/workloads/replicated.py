@@ -139,7 +139,7 @@ class SlotReader(_Published):
             await session.execute("SELECT pg_create_logical_replication_slot('reader', 'pgoutput')")
 
     async def _announce(self, name: int, session: Session) -> None:
-        if name % 3 == 0 and session.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+        if name % 3 == 0 and session.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
             self._announced.add(name)
             await session.execute(f"INSERT INTO sent_events VALUES ({name})")
             if _has_messages(name):

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.leader.messages import Call
 from shardforge.shard.leader.stored import Measure
-from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.remote_filter.terms import Owner, RemoteFilter, encode
 from shardforge.storage.estimation import Amount
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.past.store import FollowedShard
 
 
-def by_shard(coordinator: Coordinator, spans: Sequence[Span]) -> dict[Shard, list[Span]]:
+def by_shard(coordinator: Coordinator, spans: Sequence[Bounds]) -> dict[Shard, list[Bounds]]:
     """The part of the spans that each shard has."""
-    found: dict[Shard, list[Span]] = {}
+    found: dict[Shard, list[Bounds]] = {}
     for start, end in spans:
         for shard, low, high in coordinator.router.shards_of(start, end):
             found.setdefault(shard, []).append((low, high))
@@ -25,7 +26,7 @@ def by_shard(coordinator: Coordinator, spans: Sequence[Span]) -> dict[Shard, lis
 
 
 async def amount_in(
-    coordinator: Coordinator, spans: Sequence[Span], space: IndexSpace | None = None, *, enough: int = 0
+    coordinator: Coordinator, spans: Sequence[Bounds], space: IndexSpace | None = None, *, enough: int = 0
 ) -> Amount:
     """The amount of one index's entries in the spans, or of all keys. `enough`: see `Measure`. Raises: 57P03."""
     place = None if space is None else space.place()

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from shardforge.errors import StorageError
-from shardforge.ids import INFINITY, Timestamp
+from shardforge.ids import INFINITY, Bounds, Timestamp
 from shardforge.shard.client import Shard
 from shardforge.shard.leader.messages import Close, MovedError
 from shardforge.shard.leader.stored import Portion, ReadPortion
@@ -23,7 +23,7 @@ from shardforge.sql.bulk.amounts import amount_in, by_shard
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 from shardforge.storage.files import failure
@@ -44,7 +44,7 @@ async def estimated_rows(coordinator: Coordinator, table: Table, *, enough: int 
 async def engine_copies(
     coordinator: Coordinator,
     table: Table,
-    spans: Sequence[Span],
+    spans: Sequence[Bounds],
     timestamp: Timestamp,
     work: Work,
     fetch_bytes: int = INFINITY,
@@ -71,12 +71,12 @@ async def engine_copies(
     return tuple(copies)
 
 
-def spans_from(spans: Sequence[Span], key: bytes) -> list[Span]:
+def spans_from(spans: Sequence[Bounds], key: bytes) -> list[Bounds]:
     """The part of the spans from a key on."""
     return [(max(start, key), end) for start, end in spans if key < end]
 
 
-async def _linked(shard: Shard, rows: Sequence[Span], timestamp: Timestamp, work: Work, folder: Path) -> bool:
+async def _linked(shard: Shard, rows: Sequence[Bounds], timestamp: Timestamp, work: Work, folder: Path) -> bool:
     """Copy this node's replica of a shard; false if there is none that has all rows."""
     replica = await shard.copy_at(timestamp, rows)
     if replica is None or replica.damage is not None:
@@ -95,7 +95,7 @@ async def _linked(shard: Shard, rows: Sequence[Span], timestamp: Timestamp, work
 
 
 async def _fetch(
-    coordinator: Coordinator, spans: Sequence[Span], work: Work, path: Path, bytes_left: int
+    coordinator: Coordinator, spans: Sequence[Bounds], work: Work, path: Path, bytes_left: int
 ) -> tuple[bytes, int]:
     """Write the versions in some spans to a file. Return the key at which they end, and how many more bytes may come.
 

@@ -9,9 +9,10 @@ from typing import Final
 
 import msgspec
 
+from shardforge.ids import Bounds
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb.checkpoints import open_copy
@@ -24,7 +25,7 @@ BLOCK_ROWS: Final = 1 << 12
 
 
 def stored_rows(
-    copies: Sequence[ShardCopy], table: Table, timestamp: int, spans: Sequence[Span]
+    copies: Sequence[ShardCopy], table: Table, timestamp: int, spans: Sequence[Bounds]
 ) -> Generator[Seen, None, None]:
     """The versions of a table's rows that a reader at a timestamp sees, some thousands at a time."""
     owns, decided = IndexSpace(table, table.indexes[0]).owner(), b""
@@ -38,7 +39,7 @@ def stored_rows(
                 yield seen
 
 
-def _of_engine(copy: ShardCopy, spans: Sequence[Span]) -> Generator[Pairs, None, None]:
+def _of_engine(copy: ShardCopy, spans: Sequence[Bounds]) -> Generator[Pairs, None, None]:
     opened = open_copy(Path(copy.path))
     with closing(opened.engine):
         for start, end in spans:

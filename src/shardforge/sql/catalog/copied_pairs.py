@@ -12,8 +12,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from shardforge.encoding.storedtypes import RECORD_OIDS, kind_of
+from shardforge.ids import Bounds
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Span, storage_number
+from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.catalog.numbers import Numbers
 from shardforge.sql.types.record import changed_records
@@ -62,9 +63,9 @@ class Keys:
         """`tables`: each as it was, and as it is to be; with the same indexes in the same order."""
         self._indexes: dict[bytes, _Index] = {}
         self._shard_keys: list[Sequence[int]] = []
-        self.spans: list[Span] = []
+        self.spans: list[Bounds] = []
         """The spans of the old keys, in order."""
-        spans: set[Span] = set()
+        spans: set[Bounds] = set()
         for old, new in tables:
             row = IndexSpace(old, old.indexes[0]).place()
             shard_key = () if row is None else tuple(row[2])

@@ -523,7 +523,7 @@ class Schema(msgspec.Struct, frozen=True):
     temporary_session: int = 0
     acl: AccessList = None
     temporary_start: int = 0
-    """The start number of the process that holds the temporary schema's session."""
+    """The incarnation of the process that holds the temporary schema's session."""
 
 
 class Database(msgspec.Struct, frozen=True):

@@ -93,9 +93,9 @@ class FollowerCatalog(CatalogStore):
         found = [version.timestamp for part in parts for version in self._since(*part)]
         self._seen = applied if all(one <= timestamp for one in found) else []
         # A deletion may have been collected, with all that it deleted.
-        collected = any(shard.kept_from > self._as_of for shard, _, _ in parts)
+        collected = any(shard.gc_threshold > self._as_of for shard, _, _ in parts)
         return collected or any(one <= timestamp for one in found)
 
     def _since(self, shard: FollowedShard, low: bytes, high: bytes) -> Iterator[mvcc.Version]:
-        engine = shard.engine_at(shard.kept_from)
+        engine = shard.engine_at(shard.gc_threshold)
         return shard.whole(mvcc.versions_in(engine, low, high, self._as_of, INFINITY))

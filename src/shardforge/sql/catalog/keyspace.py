@@ -25,6 +25,7 @@ from shardforge.encoding import keys
 from shardforge.encoding.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end, range_prefix
 from shardforge.encoding.storedtypes import kind_of
 from shardforge.errors import unsupported
+from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
@@ -33,7 +34,6 @@ from shardforge.storage.rows.key_columns import SORT_KEY, forms_of
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
-Span: TypeAlias = tuple[bytes, bytes]
 Values: TypeAlias = Sequence[Any]
 
 _VALUES_START: Final = b"\x02"
@@ -193,7 +193,7 @@ class IndexSpace:
         *,
         not_null: bool = False,
         finds_null: bool = False,
-    ) -> list[Span]:
+    ) -> list[Bounds]:
         """The spans of entries whose first columns equal `equal` and whose next column is within the limits.
 
         `shard` are the shard key's values, if known. `not_null` leaves out NULLs of the next column. One span for each
@@ -207,13 +207,13 @@ class IndexSpace:
             return [span for pair in limits for span in self._spans(equal, *pair, shard, not_null=not_null)]
         return self._spans(equal, low, high, shard, not_null=not_null)
 
-    def spans_of_key(self, values: Values, shard: Values | None) -> list[Span]:
+    def spans_of_key(self, values: Values, shard: Values | None) -> list[Bounds]:
         """The spans of entries with these values in all columns. NULL finds NULL."""
         return self._spans(values, None, None, shard, not_null=False)
 
     def _spans(
         self, equal: Values, low: Limit | None, high: Limit | None, shard: Values | None, *, not_null: bool
-    ) -> list[Span]:
+    ) -> list[Bounds]:
         if self._keyed is not None:
             equal = self._keyed(equal)
         start, end = self._suffix(equal, low, high, not_null=not_null)
@@ -247,7 +247,7 @@ class IndexSpace:
         count = len(self._all) if limited and len(equal) >= own else own
         return range(count) if self.kind != "colocated" else [*self._rest, *range(own, count)]
 
-    def spans_of_prefix(self, equal: Values, beginning: bytes) -> list[Span]:
+    def spans_of_prefix(self, equal: Values, beginning: bytes) -> list[Bounds]:
         """The spans of entries whose first columns equal `equal` and whose next column, a bytea, has a prefix."""
         escaped = beginning.replace(b"\x00", b"\x00\xff")
         start = keys.key_encoder(self.columns[: len(equal)])(equal) + _VALUES_START + escaped
@@ -300,7 +300,7 @@ class IndexSpace:
             return encode(limit.value)[:-2]  # without the end of the bytea
         return encode(self._keyed([*[None] * place, *values])[place:])
 
-    def whole(self) -> list[Span]:
+    def whole(self) -> list[Bounds]:
         """Every entry of the index. Of a colocated one: everything with a shard key, to be sorted out by `owns`."""
         if self.kind == "colocated":
             return [(b"g", b"h")]

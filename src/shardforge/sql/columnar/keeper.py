@@ -52,7 +52,7 @@ class Keeper:
     ) -> None:
         """`commits` counts those at this node's leaders."""
         self._commits = commits
-        self._is_alone = catalog.coordinator.access.is_alone
+        self._is_alone = catalog.coordinator.client.is_alone
         self._copy = copy
         self._catalog = catalog
         self._coordinator = catalog.coordinator
@@ -142,7 +142,7 @@ class Keeper:
     def _begin_survey(self) -> bool:
         if self._ahead is not None and not self._ahead.done():
             return False
-        size = sum(replica.size_bytes for replica in self._coordinator.access.host.live)
+        size = sum(replica.size_bytes for replica in self._coordinator.client.host.live)
         if self._is_alone() and size >= AHEAD_ROWS * _ROW_BYTES_MIN:
             self._ahead = asyncio.create_task(self._survey(), name="columnar copy")
         return True

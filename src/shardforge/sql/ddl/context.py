@@ -229,7 +229,7 @@ class Ddl:
     @property
     def gate(self) -> VersionGate:
         """The cluster's version."""
-        return self.store.coordinator.access.host.gate
+        return self.store.coordinator.client.host.gate
 
     @property
     def records_orders(self) -> bool:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from itertools import product
 from typing import Any, TypeAlias
 
+from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import parts
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import Limit, Span
+from shardforge.sql.catalog.keyspace import Limit
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.plan.accesses import Access, Bound, Match
@@ -111,16 +112,16 @@ class AccessReader:
         ]
         return list(product(*lists))
 
-    def spans(self, row: Any, ctx: Any) -> list[Span]:
+    def spans(self, row: Any, ctx: Any) -> list[Bounds]:
         """The spans of any other access, each once."""
         if self.access.whole:
             return self.space.whole() if self._shard is None else self._spans_of((), row, ctx)
-        found: dict[Span, None] = {}
+        found: dict[Bounds, None] = {}
         for values in self._combinations(row, ctx):
             found.update(dict.fromkeys(self._spans_of(values, row, ctx)))
         return list(found)
 
-    def _spans_of(self, values: tuple[Any, ...], row: Any, ctx: Any) -> list[Span]:
+    def _spans_of(self, values: tuple[Any, ...], row: Any, ctx: Any) -> list[Bounds]:
         low = None if self._low is None else self._low(row, ctx)
         high = None if self._high is None else self._high(row, ctx)
         if (low is not None and low.value is None) or (high is not None and high.value is None):

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from shardforge.ids import Bounds
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.functions.inverted import Question, Some, Term, every, term_class
@@ -127,13 +128,13 @@ class InvertedReader:
     def _entries(self, term: Any, run: Run) -> Scan:
         return run.transaction.open_scan(self._spans(term), reverse=False)
 
-    def _spans(self, term: Any) -> list[Span]:
+    def _spans(self, term: Any) -> list[Bounds]:
         if not term.prefix:
             return self._space.spans((term.column, term.text))
         return self._space.spans_of_prefix((term.column,), term.text)
 
 
-async def count_up_to(spans: list[Span], run: Run, most: int) -> int:
+async def count_up_to(spans: list[Bounds], run: Run, most: int) -> int:
     """The number of entries in some spans. Counting ends once there are more than `most`."""
     count = 0
     scan = run.transaction.open_scan(spans, reverse=False)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from shardforge.sql.catalog.keyspace import Span
+from shardforge.ids import Bounds
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.cursors import Cursor, Staged, chunks, one_batch
@@ -19,7 +19,7 @@ WRITES_MAX: Final = 10_000
 """The limit on written rows and index entries. Beyond it scans keep key order: each would have to look at them all."""
 
 
-def has_own(writes: WriteBuffer, spans: Sequence[Span]) -> bool:
+def has_own(writes: WriteBuffer, spans: Sequence[Bounds]) -> bool:
     """Whether `OwnLast` has something to do in a scan of these spans."""
     return len(writes.values) <= WRITES_MAX and any(writes.touches(start, end) for start, end in spans)
 

@@ -7,9 +7,9 @@ from bisect import bisect_left
 from collections.abc import Collection, MutableMapping
 from typing import Any, Final
 
+from shardforge.ids import Bounds
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.hashtables import roomy
-from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Pace
@@ -130,7 +130,7 @@ class Spans(Cursor):
     """The pairs of one span after the other."""
 
     def __init__(
-        self, run: Run, spans: list[Span], reverse: bool = False, remote_filter: RemoteFilter | None = None
+        self, run: Run, spans: list[Bounds], reverse: bool = False, remote_filter: RemoteFilter | None = None
     ) -> None:
         self._scan = run.transaction.open_scan(spans, reverse=reverse, remote_filter=remote_filter)
         self._pace = Pace()
@@ -146,14 +146,14 @@ class Merged(Cursor):
     """The pairs of all spans, in the order of what follows the first `skip` bytes of their keys."""
 
     def __init__(
-        self, run: Run, spans: list[Span], skip: int, reverse: bool, remote_filter: RemoteFilter | None
+        self, run: Run, spans: list[Bounds], skip: int, reverse: bool, remote_filter: RemoteFilter | None
     ) -> None:
         self._run = run
         self._skip = skip
         self._reverse = reverse
         self._remote_filter = remote_filter
         self._pace = Pace()
-        self._rests: list[Span | None] = list(spans)
+        self._rests: list[Bounds | None] = list(spans)
         """What has not been read of each span."""
         self._waiting: list[Pairs] = [[] for _ in spans]
         """The pairs of each span that have been read and not given out, the next one last."""

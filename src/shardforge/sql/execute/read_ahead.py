@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
+from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Listed
@@ -79,7 +79,7 @@ class ReadAhead:
 
     async def _spans(self, rows: list[Row], most: int, run: Run) -> list[Cursor | None]:
         places: list[int] = []
-        spans: list[Span] = []
+        spans: list[Bounds] = []
         for place, row in enumerate(rows):
             self._enter(row, run)
             try:
@@ -90,13 +90,13 @@ class ReadAhead:
                 places.append(place)
                 spans += own
         groups: list[Pairs | None] = [None] * len(rows)
-        rests: list[Span | None] = [None] * len(rows)
+        rests: list[Bounds | None] = [None] * len(rows)
         heads = await run.transaction.spans_many(spans, most, reverse=self.access.access.reverse)
         for place, head in zip(places, heads, strict=True):
             groups[place], rests[place] = head.pairs, head.rest
         return await self._cursors(groups, rests, run)
 
-    async def _cursors(self, groups: list[Pairs | None], rests: list[Span | None], run: Run) -> list[Cursor | None]:
+    async def _cursors(self, groups: list[Pairs | None], rests: list[Bounds | None], run: Run) -> list[Cursor | None]:
         """A cursor for each group of entries and what is left of its span. One that has not begun holds nothing."""
         access, reverse, fetches = self.access, self.access.access.reverse, self._scan.fetches
         entries = [entry for group in groups if group is not None for entry in group]

@@ -1,7 +1,7 @@
 """This package runs the statements of one client in their transactions.
 
 A protocol makes a `Session` (`session.py`) on the node's `Instance` (`instance.py`), which all sessions share. It calls
-`prepare`, then `run_now` or `run`, then `finish_implicit`, or `fail` after an error, and `close` when the client is
+`prepare`, then `try_run` or `run`, then `finish_implicit`, or `fail` after an error, and `close` when the client is
 gone. `execute` runs one text from beginning to end.
 
 A session has three layers, and a module takes the lowest that it needs, or plain arguments. `Process` (`process.py`) is

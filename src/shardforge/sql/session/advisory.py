@@ -74,7 +74,7 @@ class SessionLocks:
         Raises: 53200; 40P01, 55P03 as row locks do; 57P03 without a controller.
         """
         key = self._key(number)
-        granted = self._client.take_now(self._number, key, _STRENGTHS[shared])
+        granted = self._client.try_take(self._number, key, _STRENGTHS[shared])
         if granted is None or (waits and not granted):
             return wait_here(self._ask(key, shared=shared, transactional=transactional, waits=waits))
         if granted:

@@ -322,30 +322,30 @@ class Session(SessionState):
             return False
         return not self.instance.catalog.locks.exclusive
 
-    def run_now(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | None:
+    def try_run(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | None:
         """Run a statement that need not wait. None, or an error: nothing was changed, and `run` may be tried."""
         if self.status == "E":
             return None
         executable = prepared.executable
         if executable is None:
-            return dispatch.run_now(self, prepared)
+            return dispatch.try_run(self, prepared)
         short = executable.short
         if (short is None and executable.one_row is None) or self.instance.catalog.is_marked():
             return None
-        if self.past is not None and not self.past.ready_now():
+        if self.past is not None and not self.past.try_ready():
             return None
         params = prepared.arguments(params)
         if short is not None and self._reads_newest() and self.is_fresh(prepared):
-            return selected(prepared.columns, short.rows_now(None, self.context_for(prepared), params))
+            return selected(prepared.columns, short.try_rows(None, self.context_for(prepared), params))
         return self._run_within(prepared, executable, params)
 
     def fetch(self) -> Fetch | None:
-        """Ask for the row of another process, if `run_now` has just declined for want of that alone."""
+        """Ask for the row of another process, if `try_run` has just declined for want of that alone."""
         context = self._context
         return None if context is None or context.newest is None else context.newest.fetch()
 
     def _run_within(self, prepared: Prepared, executable: Executable, params: Sequence[Any]) -> Outcome | None:
-        """As `run_now`, in the session's transaction."""
+        """As `try_run`, in the session's transaction."""
         if self.past is not None or self.settings.as_of:
             return None
         short, one_row = executable.short, executable.one_row
@@ -353,18 +353,18 @@ class Session(SessionState):
             return None
         context = self.context_for(prepared)
         transaction = context.transaction = self.transaction()
-        if not self._lock_tables_now(prepared):
+        if not self._try_lock_tables(prepared):
             return None
         if 0 < transaction.snapshot < self.instance.catalog.changed:
             return None  # its tables may have to be seen otherwise: `older_snapshot`
         transaction.begin_statement()
         if short is not None:
-            return selected(prepared.columns, short.rows_now(transaction, context, params))
+            return selected(prepared.columns, short.try_rows(transaction, context, params))
         assert one_row is not None, "it is one or the other"
-        rows = None if transaction.writes.large else one_row.change_now(context, params)
+        rows = None if transaction.writes.large else one_row.try_change(context, params)
         return None if rows is None else _changed(prepared, rows)
 
-    def _lock_tables_now(self, prepared: Prepared) -> bool:
+    def _try_lock_tables(self, prepared: Prepared) -> bool:
         """As `locked`, if that needs no waiting and no DDL came first."""
         locks, owner = self.instance.catalog.locks, self.lock_owner
         for table, mode, _ in prepared.locks:
@@ -377,11 +377,11 @@ class Session(SessionState):
     ) -> Outcome:
         """Run one statement. Raises what it raises; the caller then calls `fail`.
 
-        `wanted`: so many rows of a query are taken at most, all (0), or AS_FETCHED. `declined`: `run_now` would not.
+        `wanted`: so many rows of a query are taken at most, all (0), or AS_FETCHED. `declined`: `try_run` would not.
         """
         if self.status == "E":
             dispatch.check_failed_block(self, prepared.node)
-        outcome = None if declined else self.run_now(prepared, params)
+        outcome = None if declined else self.try_run(prepared, params)
         if outcome is not None:
             return outcome
         executable = prepared.executable
@@ -438,14 +438,14 @@ class Session(SessionState):
             transaction = context.transaction = self.transaction()
             transaction.begin_statement()
         try:
-            if not self._lock_tables_now(prepared):
+            if not self._try_lock_tables(prepared):
                 return None
             if short is not None and (transaction is None or transaction.sees_newest):
                 rows = await short.read_latest(transaction, catalog, context, params)
                 return Outcome("SELECT", prepared.columns, rows=rows) if self.is_current(prepared) else None
             if one_row is None or self.read_only or not await one_row.lock(context, params):
                 return None
-            changed = one_row.try_change(context, params) if self.is_current(prepared) else None
+            changed = one_row.change_locked(context, params) if self.is_current(prepared) else None
             return None if changed is None else _changed(prepared, changed)
         except QueryError:
             if short is None or self.is_current(prepared):

@@ -84,7 +84,7 @@ class SessionState(Process):
         self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
         self._gaps = GapNotices(instance, settings, self._current_catalog, self.notice)
         settings.tell_version(instance.catalog.current(database).database.postgresql_version)
-        settings.gate = self.coordinator.access.host.gate
+        settings.gate = self.coordinator.client.host.gate
         settings.catalog_now = self.catalog_functions
         settings.follows = instance.reads_past and not instance.standby
 

@@ -6,13 +6,13 @@ with these keys cannot overlook it.
 
 from __future__ import annotations
 
-from shardforge.shard.client import Access
+from shardforge.shard.client import ShardClient
 from shardforge.shard.leader.messages import LandmarksIn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 
 
-async def landmarks_in_files(access: Access, table: Table) -> list[bytes]:
+async def landmarks_in_files(access: ShardClient, table: Table) -> list[bytes]:
     """The landmarks that the table's leaders find. Raises: DatabaseError."""
     found: list[bytes] = []
     for span in IndexSpace(table, table.indexes[0]).whole():

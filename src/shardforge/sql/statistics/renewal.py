@@ -344,7 +344,7 @@ class Renewer:
     # ---- samples ---------------------------------------------------------------------------------
 
     async def _landmarks(self, table: Table, changed: list[bytes]) -> list[bytes]:
-        return [*await landmarks_in_files(self._store.access, table), *changed]
+        return [*await landmarks_in_files(self._store.client, table), *changed]
 
     async def _sampled(self, take: Callable[[Transaction], Awaitable[Sample]]) -> Sample:
         transaction = self._store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)

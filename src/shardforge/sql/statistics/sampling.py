@@ -17,9 +17,10 @@ from random import Random
 from typing import Final, NamedTuple
 
 from shardforge.encoding.keys import prefix_end
+from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.coordinator import Transaction
 
 SAMPLE_ROWS: Final = 12_000
@@ -105,7 +106,7 @@ class Sampler:
 
     # ---- reading spans whole ---------------------------------------------------------------------
 
-    async def _whole_spans(self, spans: list[Span]) -> Sample | None:
+    async def _whole_spans(self, spans: list[Bounds]) -> Sample | None:
         """The sample from all spans, or from some of a hash table's buckets. None: even one is too large."""
         rows: list[bytes] = []
         seen = size = 0
@@ -139,11 +140,11 @@ class Sampler:
 
     # ---- bisecting -------------------------------------------------------------------------------
 
-    async def _ends(self, spans: list[Span]) -> tuple[bytes, ...]:
+    async def _ends(self, spans: list[Bounds]) -> tuple[bytes, ...]:
         first, last = await self._read(spans[:1], 1), await self._read(spans[-1:], 1, reverse=True)
         return tuple(self._own([*first[0], *last[0]]))
 
-    async def _bisected(self, spans: list[Span], width: int) -> list[Block]:
+    async def _bisected(self, spans: list[Bounds], width: int) -> list[Block]:
         """Blocks in key order. About `width` stretches are divided at each level."""
         heads = await self._read(spans, self._block + 1)
         level: list[_Stretch] = []
@@ -169,7 +170,7 @@ class Sampler:
     async def _halves(self, stretches: list[_Stretch]) -> list[_Stretch]:
         """Each stretch as two, divided between its first and its last key."""
         lasts = await self._read([(stretch.start, stretch.end) for stretch in stretches], 1, reverse=True)
-        plans: list[tuple[_Stretch, bool, Span]] = []
+        plans: list[tuple[_Stretch, bool, Bounds]] = []
         for stretch, [(last, _)] in zip(stretches, lasts, strict=True):
             first, end = stretch.head[0][0], prefix_end(last)
             own = self._own_part(first, last)
@@ -188,7 +189,7 @@ class Sampler:
                 halves.append(_Stretch(head[0][0], end, stretch.weight, head, stretch.following))
         return halves
 
-    def _own_part(self, first: bytes, last: bytes) -> Span | None:
+    def _own_part(self, first: bytes, last: bytes) -> Bounds | None:
         """The span of a colocated table among keys that have one shard key, if not all of them are the table's."""
         owns, place = self._owns, self._space.place()
         if owns is None or place is None:
@@ -198,7 +199,7 @@ class Sampler:
             return None
         return own, prefix_end(own)
 
-    async def _read(self, spans: Sequence[Span], most: int, *, reverse: bool = False) -> list[list[Pair]]:
+    async def _read(self, spans: Sequence[Bounds], most: int, *, reverse: bool = False) -> list[list[Pair]]:
         """The first rows of each span, or its last ones."""
         found: list[list[Pair]] = [[] for _ in spans]
         left = deque(enumerate(spans))

@@ -16,7 +16,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.coordinator import Coordinator, Transaction
-from shardforge.txn.feeds.change_watcher import Subscription
+from shardforge.txn.feeds.change_watcher import ChangeWatcher
 
 UNREAD_MAX: Final = 40_000
 """Of more changed keys none is kept, and the table is scanned."""
@@ -31,7 +31,7 @@ class ChangedKeys:
 
     def __init__(self, coordinator: Coordinator, space: IndexSpace) -> None:
         self.noted = asyncio.Event()
-        self._subscription = Subscription(coordinator, space, Timestamp(0), self._note, self.noted.set)
+        self._subscription = ChangeWatcher(coordinator, space, Timestamp(0), self._note, self.noted.set)
         self.spans, self.owns = self._subscription.spans, self._subscription.owns
         self.lost = True
         """Whether changes may have been missed since the last scan began."""

@@ -55,7 +55,7 @@ log = logging.getLogger("shardforge.vectors")
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class ReplicaContext:
     """What the vector indexes of a process share."""
 
     catalog: CatalogStore
@@ -75,7 +75,7 @@ class NoMemoryError(Exception):
 class VectorIndex:
     """An index in this process, until `close`."""
 
-    def __init__(self, around: Surroundings, database: str, table: Table, index: Index) -> None:
+    def __init__(self, around: ReplicaContext, database: str, table: Table, index: Index) -> None:
         self.definition: Definition = definition_of(table, index)
         self.name = index.name
         self.refused = False

@@ -24,7 +24,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.vectors import files
 from shardforge.sql.vectors.definition import Definition, definition_of, vector_indexes
-from shardforge.sql.vectors.index import Surroundings, VectorIndex
+from shardforge.sql.vectors.index import ReplicaContext, VectorIndex
 from shardforge.txn.coordinator import Transaction
 
 log = logging.getLogger("shardforge.vectors")
@@ -45,12 +45,12 @@ class VectorIndexes:
         """`directory` is that of the indexes' files; None: there are none."""
         evaluation = EvalContext(settings=STORED_TEXT, session=None, clock=clock, random=Random(0))
         context = ExecContext(coordinator=catalog.coordinator, eval=evaluation)
-        self._around = Surroundings(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
+        self._around = ReplicaContext(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
         self._limit = config.memory_bytes
         self._indexes: dict[Definition, VectorIndex] = {}
         self._tidying: set[asyncio.Task[None]] = set()
         self._closed = False
-        self._is_alone = catalog.coordinator.access.is_alone
+        self._is_alone = catalog.coordinator.client.is_alone
         self._defined: dict[Definition, tuple[str, Table, Index]] = {}
         self._catalog_changed()
         catalog.listeners.append(lambda publication: self._catalog_changed() if publication.changes else None)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from shardforge.ids import Bounds
 from shardforge.storage.rocksdb.large_values import key_of_piece, owner, pieces_span
 from shardforge.storage.rocksdb.options import until
 from shardforge.storage.sst.writer import BLOCK_SIZE
@@ -19,7 +20,6 @@ BYTES_MIN: Final = 8 * BLOCK_SIZE
 """Files that are smaller together have too few blocks to tell where their bytes are."""
 _SKIPPED_MAX: Final = 10_000
 
-Span = tuple[bytes, bytes]
 
 log = logging.getLogger("shardforge.storage")
 
@@ -41,7 +41,7 @@ class FileSizes:
             before += file["size"] * ((owner(file["start_key"]) < key) + (owner(file["end_key"]) < key))
         return before / (total or 1)
 
-    def dead_spans(self) -> list[Span]:
+    def dead_spans(self) -> list[Bounds]:
         """The spans of files in which no key counts any more."""
         spans = sorted({(file["start_key"], file["end_key"] + b"\x00") for file in self._files})
         return [span for span in spans if self._first_key(*span) is None]

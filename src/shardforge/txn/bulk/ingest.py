@@ -20,11 +20,11 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeVar
 
 from shardforge.errors import ConsensusError
-from shardforge.ids import INFINITY, Timestamp, TxnId
+from shardforge.ids import INFINITY, Bounds, Timestamp, TxnId
 from shardforge.ports import Blocking
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import Commit, Ingest, KeyValue
-from shardforge.shard.leader.messages import Mark
+from shardforge.shard.leader.messages import Prewrite
 from shardforge.shard.weights import chunks
 from shardforge.txn.bulk.pieces import ATTEMPTS_MAX, RefusedError, SortedFile, order, remove, send
 from shardforge.txn.coordinator import Coordinator
@@ -33,12 +33,11 @@ from shardforge.txn.rows import Isolation
 AGAIN_SECONDS: Final = 0.1
 
 T = TypeVar("T")
-Span = tuple[bytes, bytes]
 Write = Callable[[Timestamp, Sequence[bytes]], Awaitable[Sequence[SortedFile]]]
 """Writes the files for a timestamp, none of which has keys on both sides of a boundary."""
 
 
-async def ingest(coordinator: Coordinator, blocking: Blocking, spans: Sequence[Span], write: Write) -> None:
+async def ingest(coordinator: Coordinator, blocking: Blocking, spans: Sequence[Bounds], write: Write) -> None:
     """Have files written whose keys are in `spans` (the last key included), and link them. They are removed then.
 
     Raises: ConsensusError 57P03, StorageError 53100.
@@ -92,7 +91,7 @@ class Moment:
 
 
 @asynccontextmanager
-async def moment(coordinator: Coordinator, spans: Sequence[Span]) -> AsyncIterator[Moment]:
+async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIterator[Moment]:
     """Draw a timestamp. As long as this lasts, nobody who reads versions by their time passes it in these spans."""
     transaction, router = coordinator.begin(Isolation.READ_COMMITTED), coordinator.router
     transaction.row_locks.abandoned = True  # the statement may be cancelled amid any call
@@ -101,7 +100,7 @@ async def moment(coordinator: Coordinator, spans: Sequence[Span]) -> AsyncIterat
             shards = {part[0]: None for start, last in spans for part in router.shards_of(start, last + b"\x00")}
             for shard in shards:
                 transaction.row_locks.enter(transaction, shard)
-            if None not in await ask_all([(shard, Mark(transaction.id, INFINITY, b"", ())) for shard in shards]):
+            if None not in await ask_all([(shard, Prewrite(transaction.id, INFINITY, b"", ())) for shard in shards]):
                 break
         yield Moment(coordinator, transaction.id, await coordinator.oracle.next(), shards)
     finally:

@@ -61,7 +61,9 @@ async def announce_loaded(
     0: none can be reserved. None: a leader has changed.
     """
     step, left = transaction.row_locks.next_step(), iter(streamed.loaded)
-    if None in await ask_all([(shard, Unmark(transaction.id, step, roll)) for shard, roll in shards.items()]):
+    if None in await ask_all(
+        [(shard, Unmark(transaction.id, step, lock_epoch)) for shard, lock_epoch in shards.items()]
+    ):
         return None
     while portion := list(islice(left, KEYS_A_CALL)):
         parts: dict[Shard, list[bytes]] = {}

@@ -3,7 +3,7 @@
     written in memory -> more than `sql.transaction_stream_size` -> Stream to each shard -> COMMIT marks them all
 
 Nobody sees them before they are marked, and the row locks keep writers away. The transaction itself reads them back
-from the leaders. They outlive a leader as its locks do, by the roll call. With a savepoint set nothing is streamed
+from the leaders. They outlive a leader as its locks do, by the reclaim. With a savepoint set nothing is streamed
 before COMMIT, as it may be wanted back.
 """
 
@@ -19,7 +19,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, parts
-from shardforge.shard.client import Access, Shard, ask_all
+from shardforge.shard.client import Shard, ShardClient, ask_all
 from shardforge.shard.command import KeyValue
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.messages import Intents, IntentsIn, IntentsOn, MovedError, Stream
@@ -39,7 +39,7 @@ CALLS_UNDER_WAY: Final = 2
 class Streamed:
     """The intents of one transaction."""
 
-    def __init__(self, access: Access, anchor: bytes) -> None:
+    def __init__(self, client: ShardClient, anchor: bytes) -> None:
         self.anchor = anchor
         """Where the transaction's record will be."""
         self.keys: KeyTable[bool] = KeyTable()
@@ -52,7 +52,7 @@ class Streamed:
         """How often their files have been made."""
         self.shards: dict[Shard, Timestamp] = {}
         """The shards that have some of either, as in `RowLocks`."""
-        self._access = access
+        self._client = client
 
     def wrote(self, key: bytes) -> bool:
         """Whether the key is written by what is not in memory any more."""
@@ -63,7 +63,7 @@ class Streamed:
         while writes:
             shards: defaultdict[Shard, list[KeyValue]] = defaultdict(Pile)
             for write in each(writes):
-                shards[self._access.router.shard_of(write[0])].append(write)
+                shards[self._client.router.shard_of(write[0])].append(write)
             writes = Pile()
             for shard, found in shards.items():
                 cuts = (found[start : start + WRITES_A_CALL] for start in range(0, len(found), WRITES_A_CALL))
@@ -84,22 +84,22 @@ class Streamed:
         answers = await ask_all([(shard, Stream(transaction.id, step, self.anchor, piece, loaded)) for piece in pieces])
         for granted in answers:
             if granted is not None:
-                locks.enter(transaction, shard, granted.roll)
+                locks.enter(transaction, shard, granted.lock_epoch)
         return None not in answers
 
     async def values_in(
         self, transaction: Transaction, shard: Shard, start: bytes, end: bytes, *, reverse: bool
     ) -> Intents:
         """Its intents in the first part of a shard's span. Raises: as `Shard.ask`."""
-        roll = transaction.row_locks.roll_in(shard.descriptor.span)
-        found: Intents = await shard.ask(IntentsIn(transaction.id, roll, start, end, reverse))
+        lock_epoch = transaction.row_locks.roll_in(shard.descriptor.span)
+        found: Intents = await shard.ask(IntentsIn(transaction.id, lock_epoch, start, end, reverse))
         return found
 
     async def values(self, transaction: Transaction, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values that were written to keys. Raises 40001 where a leader has taken them back."""
         found: dict[bytes, bytes | None] = {key: UNREAD for key in keys if key in self.loaded}
         while left := [key for key in keys if key not in found and self.keys[key]]:
-            shard = self._access.router.shard_of(left[0])
+            shard = self._client.router.shard_of(left[0])
             some = [key for key in left if key in shard.descriptor.span]
             with suppress(MovedError):
                 found.update((await shard.ask(IntentsOn(transaction.id, some))).values)
@@ -110,7 +110,7 @@ async def load(coordinator: Coordinator, transaction: Transaction, keys: Sequenc
     """Let rows with new keys, which `source` has, be written by COMMIT. Raises as `Streamed.add`, and 53200."""
     coordinator.check_room()
     transaction.writes.keep(keys)
-    streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.access, keys[0])
+    streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.client, keys[0])
     streamed.source = source
     streamed.loaded.set_all(keys, None)
     router = coordinator.router
@@ -130,7 +130,7 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
         writes.extend(write for write in each(some.items()) if everything or write[0] < META_START)
     if not writes:
         return
-    streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.access, writes[0][0])
+    streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.client, writes[0][0])
     if everything:  # nothing is read any more
         await streamed.add(transaction, writes)
         return

@@ -14,10 +14,10 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from shardforge.ids import Timestamp
+from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.client import Shard, ask_all
-from shardforge.shard.leader.messages import Bounds, Close, Versions, VersionsIn
+from shardforge.shard.leader.messages import Close, Versions, VersionsIn
 from shardforge.shard.leader.watches import Hint, Pull, Pulled, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
@@ -58,7 +58,7 @@ class Gap:
     """Whether they are known to be many."""
 
 
-class Subscription:
+class ChangeWatcher:
     """Begins with the first pull. Close it."""
 
     def __init__(
@@ -78,8 +78,8 @@ class Subscription:
         self._deliver = deliver
         self._wake = wake
         self._oracle = coordinator.oracle
-        self._access = coordinator.access
-        self._node = coordinator.access.host.node
+        self._client = coordinator.client
+        self._node = coordinator.client.host.node
         self._parts: dict[Shard, _Part] = {}
         self._generation = 0
         self._overflowed = -1
@@ -144,7 +144,7 @@ class Subscription:
         return [key for answer in answers for key in filter(self.owns, answer.marked or ())]
 
     def _divided(self) -> dict[Shard, _Part]:
-        router = self._access.router
+        router = self._client.router
         if router.generation != self._generation:
             spans: dict[Shard, list[Bounds]] = defaultdict(list)
             for start, end in self.spans:
@@ -184,14 +184,14 @@ class Subscription:
         """
         gap, owns = self.gap, self.owns
         assert gap is not None, "there is one"
-        await self._access.ask_over(gap.spans, Close(gap.until, wait=True))
+        await self._client.ask_over(gap.spans, Close(gap.until, wait=True))
         async for page in self._versions(gap):
             yield [(timestamp, key) for key, timestamp in page.found if owns is None or owns(key)]
             await yield_now(queued=True)
         if self.gap is gap:
             self.gap = None
 
-    async def take_over(self, other: Subscription, added: list[Bounds]) -> None:
+    async def take_over(self, other: ChangeWatcher, added: list[Bounds]) -> None:
         """After the first pull: another answers for what lies in the gap, but for some spans."""
         if self.gap is not None:
             await other.pull(self.gap.until)
@@ -202,7 +202,7 @@ class Subscription:
         waiting = deque(gap.spans)
         while waiting:
             spans = [waiting.popleft() for _ in range(min(len(waiting), SPANS_AT_ONCE))]
-            parts = [self._access.router.part(start, end) for start, end in spans]
+            parts = [self._client.router.part(start, end) for start, end in spans]
             calls = [(shard, VersionsIn(low, high, gap.since, gap.until)) for shard, low, high in parts]
             for (start, end), (_, _, high), page in zip(spans, parts, await ask_all(calls), strict=True):
                 rest = start if page is None else page.resume or high

@@ -1,6 +1,6 @@
 """A change feed: the commits of a table, in commit order, with resolved timestamps. It runs in any process.
 
-A `Subscription` tells the timestamps and keys, and a `Backlog` orders them. The values are read from the versions in
+A `ChangeWatcher` tells the timestamps and keys, and a `Backlog` orders them. The values are read from the versions in
 the store, which the feed pins from where it stands. A timestamp is *resolved* when every commit of the table at or
 below it has been handed out.
 
@@ -16,18 +16,18 @@ from collections.abc import AsyncGenerator, AsyncIterator, MutableMapping, Seque
 from contextlib import aclosing
 from typing import NamedTuple
 
-from shardforge.ids import Timestamp
+from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
-from shardforge.shard.client import Access, Shard, ask_all
-from shardforge.shard.leader.messages import Bounds, ReadChanges
+from shardforge.shard.client import Shard, ShardClient, ask_all
+from shardforge.shard.leader.messages import ReadChanges
 from shardforge.shard.leader.watches import Hint
 from shardforge.storage.spill import SpillSpace
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.backlog import Backlog
-from shardforge.txn.feeds.change_watcher import Keys, Subscription
+from shardforge.txn.feeds.change_watcher import ChangeWatcher, Keys
 from shardforge.txn.point_reads import values_at
 
 BATCH = 250
@@ -53,7 +53,7 @@ class Feed:
         self.position = since
         """Everything up to here has been handed out."""
         self._backlog = Backlog(spill)
-        self._subscription = Subscription(coordinator, keys, since, self._backlog.add, self._wake)
+        self._subscription = ChangeWatcher(coordinator, keys, since, self._backlog.add, self._wake)
         self._has_news = False
         self._news = Signal()
         coordinator.snapshots.pin(since)
@@ -102,7 +102,7 @@ class Feed:
         A feed in which this has failed can only be closed.
         """
         old = self._subscription
-        self._subscription = Subscription(self.coordinator, keys, self.position, self._backlog.add, self._wake)
+        self._subscription = ChangeWatcher(self.coordinator, keys, self.position, self._backlog.add, self._wake)
         try:
             await self._subscription.pull(self.position, 0)
             await self._subscription.take_over(old, added)
@@ -118,7 +118,7 @@ class Feed:
         await self._scan(self._subscription)
         await run_preemptible(self._backlog.settle)
 
-    async def _scan(self, subscription: Subscription) -> None:
+    async def _scan(self, subscription: ChangeWatcher) -> None:
         if subscription.gap is not None:
             async with aclosing(subscription.missed()) as pages:
                 async for hints in pages:
@@ -159,20 +159,20 @@ async def changes(feed: Feed) -> AsyncIterator[list[Change]]:
     until = await feed.coordinator.oracle.next()
     await feed.fill(until)
     async for hints in feed.hints(behind(feed.position), behind(until)):
-        if batch := await read_changes(feed.coordinator.access, hints):
+        if batch := await read_changes(feed.coordinator.client, hints):
             yield batch
         feed.advance(Timestamp(hints[-1][0] - 1))
     feed.advance(until)
 
 
-async def read_changes(access: Access, hints: Sequence[Hint]) -> list[Change]:
+async def read_changes(client: ShardClient, hints: Sequence[Hint]) -> list[Change]:
     """The changes of the hints, by one call for each shard unless the rows are large."""
     values: dict[Hint, tuple[bytes | None, bytes | None]] = {}
     while len(values) < len(hints):
         wanted: dict[Shard, list[Hint]] = defaultdict(list)
         for hint in hints:
             if hint not in values:
-                wanted[access.router.shard_of(hint[1])].append(hint)
+                wanted[client.router.shard_of(hint[1])].append(hint)
         answers = await ask_all([(shard, ReadChanges(some)) for shard, some in wanted.items()])
         for some, answer in zip(wanted.values(), answers, strict=True):
             values.update(zip(some, () if answer is None else answer.values, strict=False))
@@ -236,7 +236,7 @@ class NetChanges:
 
         Without `any_number` it may raise UnknownChangesError.
         """
-        feed, access = self._feed, self._feed.coordinator.access
+        feed, client = self._feed, self._feed.coordinator.client
         await feed.fill(until, any_number=any_number)
         async for hints in feed.hints(behind(feed.position), behind(until)):
             await run_preemptible(self._note, hints)
@@ -245,7 +245,7 @@ class NetChanges:
         for at in range(0, len(found.keys), BATCH):
             await yield_now(queued=True)
             keys = found.keys[at : at + BATCH]
-            old, new = await values_at(access, keys, self.since), await values_at(access, keys, feed.position)
+            old, new = await values_at(client, keys, self.since), await values_at(client, keys, feed.position)
             for before, after in zip(old, new, strict=True):
                 if before != after:
                     found.old.extend(() if before is None else (before,))

@@ -62,7 +62,7 @@ class History:
 
     async def size_bytes(self) -> int:
         """About how much all shards hold."""
-        answers = await self._coordinator.access.ask_over(_EVERYTHING, Describe())
+        answers = await self._coordinator.client.ask_over(_EVERYTHING, Describe())
         self._sizes = [(shard, described.size_bytes) for shard, described in answers]
         return sum(size for _, size in self._sizes)
 
@@ -107,7 +107,7 @@ class History:
             if span.end <= place.key:
                 before += size
             elif span.start < place.key:
-                replica = self._coordinator.access.host.find(shard.id)
+                replica = self._coordinator.client.host.find(shard.id)
                 here = replica.engine if replica is not None and replica.is_whole else None
                 before += size * (0.5 if here is None else here.share_before(place.engine_key))
         return before / (total or 1)
@@ -132,7 +132,7 @@ class History:
         """Return when every commit at or below a timestamp is in the engines of all present and future leaders."""
         if until > self._applied:
             until = min(until, await self._coordinator.oracle.next())  # a client names it, and leaders believe it
-            await self._coordinator.access.ask_over(_EVERYTHING, Close(until, wait=True))
+            await self._coordinator.client.ask_over(_EVERYTHING, Close(until, wait=True))
             await self.size_bytes()
             self._applied = max(self._applied, until)
 

@@ -26,7 +26,7 @@ from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.ports import Clock
-from shardforge.shard.oracle.horizon import HOLDS_START, Hold, decode_hold
+from shardforge.shard.oracle.horizon import HOLDS_START, ProtectedTimestamp, decode_hold
 from shardforge.storage import mvcc
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
@@ -41,7 +41,7 @@ _CHANGE_LOCK: Final = meta_key("changing holds")
 
 log = logging.getLogger("shardforge.garbage")
 
-Rows = dict[str, Hold]
+Rows = dict[str, ProtectedTimestamp]
 
 
 class Holds:
@@ -72,7 +72,7 @@ class Holds:
     async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
         """Let a hold last so long from now on, and keep less. Raises QueryError 55000 when that is gone already."""
 
-        def renewed(rows: Rows, now: Timestamp) -> Hold:
+        def renewed(rows: Rows, now: Timestamp) -> ProtectedTimestamp:
             if not keeps(rows, timestamp, versions=versions):
                 hint = "It was not heard of for too long. Begin another one."
                 raise QueryError("what was kept for the backup is not kept any more", "55000", hint=hint)
@@ -102,10 +102,10 @@ class Holds:
             except DatabaseError as error:
                 log.debug("expired holds stay for now: %s", error)
 
-    def _hold(self, timestamp: Timestamp, now: Timestamp, seconds: float, *, versions: bool) -> Hold:
-        return Hold(timestamp, self._coordinator.oracle.expiry_us(now, seconds), versions, now)
+    def _hold(self, timestamp: Timestamp, now: Timestamp, seconds: float, *, versions: bool) -> ProtectedTimestamp:
+        return ProtectedTimestamp(timestamp, self._coordinator.oracle.expiry_us(now, seconds), versions, now)
 
-    async def _change(self, name: str, decide: Callable[[Rows, Timestamp], Hold | None]) -> None:
+    async def _change(self, name: str, decide: Callable[[Rows, Timestamp], ProtectedTimestamp | None]) -> None:
         """Store the hold that `decide` makes of the present holds and time; None removes it."""
 
         async def write(transaction: Transaction) -> Rows:
@@ -131,7 +131,7 @@ async def lock_holds(transaction: Transaction) -> None:
     await transaction.lock([_CHANGE_LOCK], LockStrength.UPDATE, WaitPolicy.BLOCK)
 
 
-async def write_hold(transaction: Transaction, name: str, hold: Hold | None) -> None:
+async def write_hold(transaction: Transaction, name: str, hold: ProtectedTimestamp | None) -> None:
     """Store a hold, after `lock_holds`; None removes it."""
     key = meta_key("hold", name)
     await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
@@ -146,11 +146,11 @@ def keeps(rows: Rows, timestamp: Timestamp, *, versions: bool) -> bool:
     return any(hold.timestamp <= timestamp and (hold.versions or not versions) for hold in rows.values())
 
 
-def _oldest(holds: Iterable[Hold]) -> Timestamp:
+def _oldest(holds: Iterable[ProtectedTimestamp]) -> Timestamp:
     return min((hold.timestamp for hold in holds if hold.versions), default=INFINITY)
 
 
-def _unless_renewed(name: str, expired: Hold, rows: Rows, _: Timestamp) -> Hold | None:
+def _unless_renewed(name: str, expired: ProtectedTimestamp, rows: Rows, _: Timestamp) -> ProtectedTimestamp | None:
     return None if rows.get(name) == expired else rows.get(name)
 
 

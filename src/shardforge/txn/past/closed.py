@@ -37,7 +37,7 @@ class Closed(msgspec.Struct, frozen=True, array_like=True):
 async def closed_now(services: ShardServices) -> Closed:
     """Have the leaders of all shards close what they can. Raises 57P03."""
     last = await services.oracle.refresh()
-    answers = await services.access.ask_over([(KEY_SPACE_START, KEY_SPACE_END)], Close(last, wait=False))
+    answers = await services.client.ask_over([(KEY_SPACE_START, KEY_SPACE_END)], Close(last, wait=False))
     timestamp = min(closed.timestamp for _, closed in answers)
     return Closed(timestamp, {shard.id: closed.index for shard, closed in answers}, last)
 

@@ -1,6 +1,6 @@
 """Every shard of a node as of the newest closed timestamp that its replicas have applied. Nothing is written.
 
-A leader removes versions that readers below its replica's `kept_from` need, so these are refused (72000). A replica
+A leader removes versions that readers below its replica's `gc_threshold` need, so these are refused (72000). A replica
 that was split, merged, replaced or removed is another one (57P03).
 """
 
@@ -15,7 +15,7 @@ from shardforge.errors import ConsensusError
 from shardforge.ids import ShardId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.client import Access, Shard
+from shardforge.shard.client import Shard, ShardClient
 from shardforge.shard.host import Host
 from shardforge.shard.leader.messages import Call, Describe, Description, Found, ReadKeys
 from shardforge.shard.leader.waits import LockWaits
@@ -30,7 +30,7 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.storage.version_scan import rows_of
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.past.closed import ClosedTimestamps
-from shardforge.txn.point_reads import version_now
+from shardforge.txn.point_reads import try_version
 from shardforge.txn.rows import Isolation
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.transaction import Transaction
@@ -54,15 +54,15 @@ def being_replaced(shard: ShardId) -> ConsensusError:
 class FollowedShard(Shard):
     """The handle of a replica that is read without its leader."""
 
-    def __init__(self, access: Access, replica: Replica) -> None:
-        super().__init__(access, replica.descriptor, 0, replica.lead or 0)
+    def __init__(self, client: ShardClient, replica: Replica) -> None:
+        super().__init__(client, replica.descriptor, 0, replica.lead or 0)
         self.replica = replica
         self.copy = ShardReader(replica)
 
     @property
-    def kept_from(self) -> Timestamp:
+    def gc_threshold(self) -> Timestamp:
         """Readers below it may miss what was removed."""
-        return self.replica.kept_from
+        return self.replica.gc_threshold
 
     @property
     def applied(self) -> int:
@@ -73,14 +73,14 @@ class FollowedShard(Shard):
         """The replica. Raises 57P03, 72000."""
         if not self.copy.is_current():
             raise being_replaced(self.id)
-        if timestamp < self.kept_from:
+        if timestamp < self.gc_threshold:
             raise too_old()
         return self.copy
 
     async def ask(self, call: Call) -> Any:
         """Read a large row, or describe the shard. Any other call is made for damaged files: another node answers."""
         if isinstance(call, Describe):
-            return Description(self.replica.members, self.replica.size_bytes, self.kept_from)
+            return Description(self.replica.members, self.replica.size_bytes, self.gc_threshold)
         if isinstance(call, ReadKeys):
             with suppress(DamageError):
                 return Found([await self.reader(call.timestamp).read_slowly(call.keys[0], call.timestamp)], 0)
@@ -130,14 +130,14 @@ class _PastCoordinator(Coordinator):
     def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
         return super().begin(isolation, read_only=True)
 
-    def newest_now(self, key: bytes) -> Entry | None:
-        return version_now(self.router.shard_of(key), key, self.oracle.last)
+    def try_newest(self, key: bytes) -> Entry | None:
+        return try_version(self.router.shard_of(key), key, self.oracle.last)
 
     def newest_timestamp(self) -> Timestamp:
         return Timestamp(0)
 
     async def newest(self, key: bytes) -> Entry:
-        found: Found = await self.access.ask_at(key, ReadKeys((key,), self.oracle.last))
+        found: Found = await self.client.ask_at(key, ReadKeys((key,), self.oracle.last))
         return found.versions[0]
 
 
@@ -155,20 +155,20 @@ class PastStore:
         """Called with the next timestamp just before it is read at."""
         self._closed = closed
         self._clock = clock
-        self.access = Access(host, NoPeers(), lambda: (), clock)
-        self.router = self.access.router
+        self.client = ShardClient(host, NoPeers(), lambda: (), clock)
+        self.router = self.client.router
         self.router.replace(self._shards())
-        self._oracle = _ClosedOracle(Authority(host, clock), self.access, Tasks())
+        self._oracle = _ClosedOracle(Authority(host, clock), self.client, Tasks())
         self.snapshots = Snapshots()
         self.coordinator: Coordinator = _PastCoordinator(
-            self.access, self._oracle, _NoMember(), self.snapshots, LockWaits()
+            self.client, self._oracle, _NoMember(), self.snapshots, LockWaits()
         )
         host.listen_to_splits(self._on_reshaping)
         host.listen_to_merges(self._on_reshaping)
         self.advance()
 
     def _shards(self) -> Iterable[FollowedShard]:
-        return [FollowedShard(self.access, replica) for replica in self.host.live]
+        return [FollowedShard(self.client, replica) for replica in self.host.live]
 
     def _followed(self) -> Iterator[FollowedShard]:
         for shard in self.router.shards:
@@ -220,7 +220,7 @@ class PastStore:
         if not self._closed.waiting or not self.readable():
             return
         newest = self._closed.usable({r.id: r.applied for r in self.host.replicas})
-        if newest > self._oracle.last and all(newest >= shard.kept_from for shard in self._followed()):
+        if newest > self._oracle.last and all(newest >= shard.gc_threshold for shard in self._followed()):
             self.moved(newest)
             self._oracle.last = newest
 
@@ -236,7 +236,7 @@ class PastStore:
         return (
             timestamp > 0
             and self.readable()
-            and all(timestamp >= shard.kept_from for shard in self._followed())
+            and all(timestamp >= shard.gc_threshold for shard in self._followed())
             and (age_us_max is None or self.age_us <= age_us_max)
         )
 

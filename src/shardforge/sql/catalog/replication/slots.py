@@ -14,7 +14,7 @@ import msgspec
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.shard.oracle.horizon import Hold
+from shardforge.shard.oracle.horizon import ProtectedTimestamp
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.feeds.protected_timestamps import OF_SLOT, lock_holds, write_hold
@@ -114,7 +114,7 @@ async def change_slot(coordinator: Coordinator, name: str, decide: Decision) -> 
             transaction.delete(key)
         else:
             transaction.put(key, msgspec.msgpack.encode(slot))
-        hold = None if slot is None or slot.lost else Hold(slot.kept, INFINITY, versions=True)
+        hold = None if slot is None or slot.lost else ProtectedTimestamp(slot.kept, INFINITY, versions=True)
         await write_hold(transaction, OF_SLOT + name, hold)
         return slot
 

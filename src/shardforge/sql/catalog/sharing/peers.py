@@ -31,9 +31,9 @@ class Peers:
         self.membership = membership
         self.clock = clock
         self.others: dict[int, None] = {}
-        """The start numbers of the other processes."""
+        """The incarnations of the other processes."""
         self.on_death: list[Callable[[int], None]] = []
-        """These get a dead process's start number, once the catalog has all that it has committed."""
+        """These get a dead process's incarnation, once the catalog has all that it has committed."""
         self._catch_up = catch_up
         self._dying: set[int] = set()
         self.tasks = Tasks()

@@ -63,7 +63,7 @@ async def update_position(
         try:
             return await transact(coordinator, write)
         except TransactionError as error:
-            if error.sqlstate != "40001":  # a lock that a roll call has lost is no matter of the client's transaction
+            if error.sqlstate != "40001":  # a lock that a reclaim has lost is no matter of the client's transaction
                 raise
 
 

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, Final, TypeVar
 
-from shardforge.ids import Timestamp
+from shardforge.ids import Bounds, Timestamp
 from shardforge.shard.leader.messages import Close
 from shardforge.sql.bulk.amounts import by_shard
 from shardforge.sql.bulk.convertible import CONVERTIBLE
@@ -20,7 +20,7 @@ from shardforge.sql.bulk.messages import CopyRequest, MadeFile, Progress, Seen, 
 from shardforge.sql.bulk.sources import engine_copies, estimated_rows, spans_from
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Index, Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
@@ -70,7 +70,7 @@ async def copy_by_files(
         return False
     timestamp = await ddl.store.coordinator.oracle.next() if reading is None else reading.as_of
     # Else the rows of a large commit just now would not count.
-    await ddl.store.coordinator.access.ask_over(spans, Close(timestamp, wait=True, spans=spans))
+    await ddl.store.coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))
     numbered = not indexes and ROWID_COLUMN in dict(new.layouts[-1]) and ROWID_COLUMN not in dict(old.layouts[-1])
     parts = await _parts(ddl, old, workers_max=1 if numbered else workers.spare)
     if not parts:
@@ -94,7 +94,7 @@ async def copy_by_files(
     return True
 
 
-async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Span]]:
+async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Bounds]]:
     """The spans of a table's rows, for each worker that is worth it; none where rows are better written one by one."""
     rows = await estimated_rows(ddl.store.coordinator, table, enough=ROWS_A_WORKER * workers_max) or 0
     if rows < ROWS_MIN:
@@ -104,7 +104,7 @@ async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Span]
         [(start, end)] = spans
         first, *others = by_shard(ddl.store.coordinator, spans)
         cuts = [shard.descriptor.span.start for shard in others]
-        replica = ddl.store.coordinator.access.host.find(first.id)
+        replica = ddl.store.coordinator.client.host.find(first.id)
         if not cuts and replica is not None and replica.is_whole:
             cuts = cuts_of_span(replica.engine, start, end, count)
         spans = list(pairwise([start, *cuts, end]))
@@ -145,7 +145,7 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
 
 
 async def _fill(
-    ddl: Ddl, workers: Workers, target: tuple[Table, Index], spans: Sequence[Span], progress: IndexProgress
+    ddl: Ddl, workers: Workers, target: tuple[Table, Index], spans: Sequence[Bounds], progress: IndexProgress
 ) -> None:
     while spans:
         run = partial(_fill_run, ddl, workers, target, spans, progress)
@@ -153,7 +153,7 @@ async def _fill(
 
 
 async def _fill_run(
-    ddl: Ddl, workers: Workers, target: tuple[Table, Index], spans: Sequence[Span], progress: IndexProgress
+    ddl: Ddl, workers: Workers, target: tuple[Table, Index], spans: Sequence[Bounds], progress: IndexProgress
 ) -> bytes:
     """One run of entries, of rows in the spans, which ascend. Where the next one begins.
 
@@ -225,7 +225,7 @@ class _Copier:
         self.rows = 0
         """Read so far."""
 
-    async def copy(self, work: Work, copies: tuple[ShardCopy, ...], spans: Sequence[Span]) -> bool:
+    async def copy(self, work: Work, copies: tuple[ShardCopy, ...], spans: Sequence[Bounds]) -> bool:
         """The rows of some spans. False: one of them cannot be in the new table. Raises: DuplicateKeyError."""
         old, new = self._tables
         folder = str(work.folder)

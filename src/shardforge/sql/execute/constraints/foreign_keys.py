@@ -180,7 +180,7 @@ class _Reference:
     def _locks_now(self, values: Values, run: Run) -> bool:
         """Lock the row with this primary key; False where that is not all there is to do."""
         key = self._key_of(values) if self.to_primary_key else None
-        lock = None if key is None else run.transaction.lock_now(key, LockStrength.KEY_SHARE)
+        lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE)
         return lock is not None and lock.value is not None
 
     def _refers(self, data: bytes, values: Values) -> bool:

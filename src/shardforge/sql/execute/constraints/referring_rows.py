@@ -11,11 +11,12 @@ from collections.abc import Container, Iterator, Sequence
 from contextlib import closing
 from typing import Any
 
+from shardforge.ids import Bounds
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct, key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Span
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
@@ -89,7 +90,7 @@ class ReferringRows:
                             found.append(key)
         return found
 
-    def _spans(self, index: Index, keys: Sequence[Values]) -> Iterator[list[Span]]:
+    def _spans(self, index: Index, keys: Sequence[Values]) -> Iterator[list[Bounds]]:
         """The spans of the index that have the entries for the keys, so many at a time as one scan takes."""
         space = IndexSpace(self._writer.table, index)
         order = {attnum: place for place, attnum in enumerate(self._key.columns)}
@@ -97,7 +98,7 @@ class ReferringRows:
         leading = [order[part.column_id] for part in columns]
         kept, types = [part.sort_keys for part in columns], [part.type_oid for part in columns]
         keyed = keys_in(kept, types) if any(kept) else None
-        spans: list[Span] = []
+        spans: list[Bounds] = []
         for item in each(keys):
             sought = self._types.sought(item)
             if sought is None:

@@ -106,5 +106,5 @@ class Journal:
         return Step(self._storage, old, new, run.transaction.has_changed(change.key), part, run.transaction.has_emitted)
 
     def _write(self, steps: Sequence[Step], run: Run) -> None:
-        if steps and run.exec.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+        if steps and run.exec.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
             write_entries(run.transaction, self._database, steps)

@@ -109,7 +109,7 @@ class Target:
     async def taken(self, keys: Sequence[bytes], run: Run) -> Mapping[bytes, bytes]:
         """Lock keys for writing; what is stored under those that exist."""
         transaction = run.transaction
-        alone = transaction.lock_now(keys[0], LockStrength.UPDATE) if len(keys) == 1 else None
+        alone = transaction.try_lock(keys[0], LockStrength.UPDATE) if len(keys) == 1 else None
         if alone is not None:
             return {} if alone.value is None else {alone.key: alone.value}
         held = await transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.NEW)

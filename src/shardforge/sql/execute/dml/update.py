@@ -176,7 +176,7 @@ class LockedSource:
                 if value is not None and scan.passing([scan.reader.row(key, value)], run)
             }
             keys = list(passed)
-        alone = transaction.lock_now(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
+        alone = transaction.try_lock(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
         held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.EXISTING)
         found: list[tuple[bytes, Row]] = Pile()
         hidden = transaction.writes.hidden

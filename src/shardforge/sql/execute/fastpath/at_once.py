@@ -43,7 +43,7 @@ class AtOnce:
         )
         self._left_out = 0
 
-    def rows_now(
+    def try_rows(
         self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
     ) -> list[Row] | None:
         """The rows, in a transaction or outside any; None when it takes the ordinary way."""

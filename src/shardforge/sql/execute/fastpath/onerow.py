@@ -48,24 +48,24 @@ class OneRow(ABC):
         self._returning = returning
 
     @abstractmethod
-    def change_now(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
+    def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
         """The RETURNING row of the changed row, if there is one; None when nothing was written: it takes `lock`."""
 
     async def lock(self, context: ExecContext, params: Sequence[Any]) -> bool:
-        """Wait for the row's lock. Returns whether `try_change` is worth it; if not, it takes the operator."""
+        """Wait for the row's lock. Returns whether `change_locked` is worth it; if not, it takes the operator."""
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"
         return not transaction.writes.large and await self._wait(transaction, Parameters(context, params))
 
-    def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
-        """As `change_now`, amid which nobody else runs. None: it takes the operator."""
+    def change_locked(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
+        """As `try_change`, amid which nobody else runs. None: it takes the operator."""
         try:
-            return tried(self.change_now, context, params)
+            return tried(self.try_change, context, params)
         except DeclinedError:
             return None
 
     async def _wait(self, transaction: Transaction, ctx: Parameters) -> bool:
-        """Return when `change_now` may be tried again; False: only the operator can tell."""
+        """Return when `try_change` may be tried again; False: only the operator can tell."""
         return False
 
     def _entries(
@@ -93,12 +93,12 @@ class OneRow(ABC):
 
 def _locks(transaction: Transaction, key: bytes) -> bool:
     """Lock a key that goes, or a row that others may refer to by such a key; False when that has to be waited for."""
-    return transaction.lock_now(key, LockStrength.UPDATE) is not None
+    return transaction.try_lock(key, LockStrength.UPDATE) is not None
 
 
 def _claims(transaction: Transaction, key: bytes) -> bool:
     """Lock a new key; False when that has to be waited for, or it is a duplicate, which the operator explains."""
-    lock = transaction.lock_now(key, LockStrength.UPDATE)
+    lock = transaction.try_lock(key, LockStrength.UPDATE)
     return lock is not None and lock.value is None
 
 
@@ -131,7 +131,7 @@ class _ByKey(OneRow):
         self._filter = scan.filter
         self._strength = strength
 
-    def change_now(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
+    def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
         """See `OneRow`."""
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"
@@ -144,13 +144,13 @@ class _ByKey(OneRow):
         value: bytes | None = None
         wanted = True
         if self._filter is not None:  # a row that fails the condition must not be locked
-            newest = transaction.newest_now(key)
+            newest = transaction.try_newest(key)
             if newest is None:
                 return None
             value = newest[1]
             wanted = value is not None and bool(self._filter([self._reader.row(key, value)], ctx))
         if wanted:
-            lock = transaction.lock_now(key, self._strength, WaitPolicy.EXISTING)
+            lock = transaction.try_lock(key, self._strength, WaitPolicy.EXISTING)
             if lock is None or (self._filter is not None and lock.value != value):
                 return None
             value = lock.value
@@ -285,7 +285,7 @@ class InsertOne(OneRow):
         self._row_key: Callable[[Row], bytes] = target.writer.row_key
         self._encode: Callable[[Row], bytes] = target.writer.encode
 
-    def change_now(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
+    def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
         """See `OneRow`."""
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.sql.bind import walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.keyspace import Span
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
 from shardforge.sql.execute.expressions import compile_condition, layout_of
@@ -132,7 +132,7 @@ class _LookUps(Cursor):
         reader = join.right.access
         if reader.single:
             return self._joined_to_points(lefts, await self._points(lefts))
-        spans: list[Span] = []
+        spans: list[Bounds] = []
         owners: list[int] = []
         plain = reader.inverted is None and reader.owns is None and not reader.access.point
         for place, row in enumerate(lefts if plain else []):
@@ -190,7 +190,7 @@ class _LookUps(Cursor):
                 out.append(left)
         return out
 
-    async def _have_partners(self, lefts: list[Row], spans: list[Span], owners: list[int]) -> list[bool]:
+    async def _have_partners(self, lefts: list[Row], spans: list[Bounds], owners: list[int]) -> list[bool]:
         """Whether each row has a partner. Each round reads on, a little further, for those that have none so far."""
         join, run = self._join, self._run
         right, test, remote_filter = join.right, join.test, join.right.remote_filter(run)

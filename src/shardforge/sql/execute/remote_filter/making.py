@@ -181,7 +181,7 @@ class _Terms:
         return terms.Relabel(self._term(expression.arg, depth), expression.type)
 
     def _key(self, expression: tree.CollationKey, depth: int) -> Term:
-        if expression.fields or not self._run.exec.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+        if expression.fields or not self._run.exec.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
             raise _UnfitError
         return terms.Key(self._term(expression.arg, depth), recorded(expression.order))
 

@@ -21,9 +21,9 @@ from shardforge.sql.session.cluster.advisory_table import (
     AdvisoryTable,
     Held,
     Hold,
+    LockReclaim,
     Message,
     Reported,
-    RollCall,
     Take,
     Taken,
     note,
@@ -35,7 +35,7 @@ from shardforge.txn.store import Store
 ADVISORY: Final = Method("session.advisory", tuple[int, list[Message]], NOTHING, BATCH_SECONDS)
 BATCH_MAX: Final = 1000
 CONTROLLER_SECONDS: Final = 10.0
-"""A try or an unlock waits so long for the controller, whose roll call may have to await a process's death."""
+"""A try or an unlock waits so long for the controller, whose reclaim may have to await a process's death."""
 
 
 class AdvisoryClient:
@@ -50,13 +50,13 @@ class AdvisoryClient:
         self._requests: dict[int, tuple[Take, asyncio.Future[Taken]]] = {}
         self._last_number = 0
         self._term = self._controller = 0
-        """The newest roll call that was answered, and the start number of its caller."""
-        self._next_roll_call: asyncio.Future[None] | None = None
+        """The newest reclaim that was answered, and the incarnation of its caller."""
+        self._next_reclaim: asyncio.Future[None] | None = None
         self._membership: Membership | None = None
         self._links: Links[Message] | None = None
         if store is None:
             self.table = AdvisoryTable(1, 0, self.waits, self._receive)
-            self.table.call_roll([0])
+            self.table.reclaim_locks([0])
         else:
             self._membership = store.membership
             self._links = Links(store.membership, ADVISORY, BATCH_MAX, self._receive)
@@ -69,7 +69,7 @@ class AdvisoryClient:
         """The requests that wait."""
         return (request for request, _ in list(self._requests.values()) if request.txn is not None)
 
-    def take_now(self, session: TxnId, key: bytes, strength: LockStrength) -> bool | None:
+    def try_take(self, session: TxnId, key: bytes, strength: LockStrength) -> bool | None:
         """Try a lock; None if that needs `take`. Raises: 53200."""
         if self._membership is not None and not self._membership.held():
             return None
@@ -131,7 +131,7 @@ class AdvisoryClient:
     async def settle(self) -> None:
         """Return when the controller knows of the locks that were given back, or has been silent for long."""
         while (delivery := self.unsettled()) is not None:
-            called = self._next_roll_call = self._next_roll_call or asyncio.get_running_loop().create_future()
+            called = self._next_reclaim = self._next_reclaim or asyncio.get_running_loop().create_future()
             await asyncio.wait([delivery, called], timeout=CONTROLLER_SECONDS, return_when=asyncio.FIRST_COMPLETED)
             if not called.done():
                 return
@@ -147,7 +147,7 @@ class AdvisoryClient:
                 changed.clear()
                 starts = await _roster_of(store, table.term)
                 await table.free_dead(starts)  # first, since a restarted node uses the same process ids
-                table.call_roll(starts)
+                table.reclaim_locks(starts)
                 await changed.wait()
         finally:
             membership.listeners.remove(changed.set)
@@ -171,13 +171,13 @@ class AdvisoryClient:
             self._links.send(self._controller, message)
 
     def _receive(self, sender: int, message: Message) -> None:
-        if isinstance(message, RollCall):
+        if isinstance(message, LockReclaim):
             if (message.term, sender) > (self._term, self._controller):  # a node may join again within its term
                 self._report(sender, message.term)
         elif isinstance(message, Taken):
             if (message.term, sender) == (self._term, self._controller) and message.number in self._requests:
                 request, answer = self._requests.pop(message.number)
-                if message.granted:  # noted at once, because a roll call may come before the session goes on
+                if message.granted:  # noted at once, because a reclaim may come before the session goes on
                     note(self._held, request.session, request.key, request.strength)
                 answer.set_result(message)
         elif self.table is not None:
@@ -192,9 +192,9 @@ class AdvisoryClient:
         self._send(Reported(term))
         for request in requests:
             self._send(request)
-        if self._next_roll_call is not None:
-            self._next_roll_call.set_result(None)
-            self._next_roll_call = None
+        if self._next_reclaim is not None:
+            self._next_reclaim.set_result(None)
+            self._next_reclaim = None
 
 
 async def _roster_of(store: Store, term: int) -> list[int]:

@@ -31,7 +31,7 @@ class _Message(msgspec.Struct, array_like=True, gc=False):
     term: int
 
 
-class RollCall(_Message, tag=1):
+class LockReclaim(_Message, tag=1):
     """The controller asks a process for its locks."""
 
 
@@ -68,7 +68,7 @@ class Taken(_Message, tag=5):
     """The message, SQLSTATE, detail and hint."""
 
 
-Message: TypeAlias = RollCall | Hold | Reported | Take | Taken
+Message: TypeAlias = LockReclaim | Hold | Reported | Take | Taken
 
 
 def note(held: Held, session: TxnId, key: bytes, strength: LockStrength | None) -> None:
@@ -86,7 +86,7 @@ class AdvisoryTable:
     """The advisory locks of all processes."""
 
     def __init__(self, term: int, own: int, waits: LockWaits, send: Callable[[int, Message], None]) -> None:
-        """`own` is the start number of this process."""
+        """`own` is the incarnation of this process."""
         self.term = term
         self.locks = LockTable(in_turn=True)
         self.grants = False
@@ -97,17 +97,17 @@ class AdvisoryTable:
         """The processes that were called, with the locks that are freed when they die."""
         self._unreported: set[int] = set()
         self._early: dict[tuple[int, TxnId, bytes], Take] = {}
-        """The requests that came during the roll call, by process, session and key."""
+        """The requests that came during the reclaim, by process, session and key."""
         self._waiting: dict[tuple[int, TxnId, bytes], Callable[[], None]] = {}
         """The function that withdraws each queued request."""
 
-    def call_roll(self, starts: Sequence[int]) -> None:
+    def reclaim_locks(self, starts: Sequence[int]) -> None:
         """Ask the processes that were not asked yet. `starts` are all that are alive."""
         new = [start for start in starts if start not in self._held]
         self._unreported = {*self._unreported, *new}.intersection(starts)
         for start in new:
             self._held[start] = {}
-            self._send(start, RollCall(self.term))
+            self._send(start, LockReclaim(self.term))
         self._begin_granting()
 
     async def free_dead(self, starts: Sequence[int]) -> None:

@@ -49,7 +49,7 @@ class Links(Generic[M]):
         batch_max: int,
         receive: Callable[[int, M], None],
     ) -> None:
-        """`receive` gets each message with the start number of its sender."""
+        """`receive` gets each message with the incarnation of its sender."""
         self._membership = membership
         self._method = method
         self._batch_max = batch_max

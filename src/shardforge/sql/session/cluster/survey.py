@@ -55,7 +55,7 @@ class Question(Generic[A, R]):
     async def ask_others(self, instance: Instance, argument: A) -> list[R]:
         """The answers of the other processes; none while some of them may not know the question."""
         membership = instance.membership
-        if membership is None or not instance.store.coordinator.access.host.gate.allows(self.method.since):
+        if membership is None or not instance.store.coordinator.client.host.gate.allows(self.method.since):
             return []
         return list((await membership.gather(self.method, argument)).values())
 

@@ -118,7 +118,7 @@ def run(session: Session, prepared: Prepared, params: Sequence[Any]) -> Awaitabl
     return _ddl(session, prepared)
 
 
-def run_now(session: Session, prepared: Prepared) -> Outcome | None:
+def try_run(session: Session, prepared: Prepared) -> Outcome | None:
     """Carry out a BEGIN outside a block that asks for what is so anyway; None, and nothing done, for anything else."""
     if prepared.kind != "transactionstmt" or session.in_block:
         return None

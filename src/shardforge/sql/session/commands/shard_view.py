@@ -11,7 +11,7 @@ from typing import Any
 from shardforge.encoding.keys import prefix_end, without_values
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
-from shardforge.shard.client import Access
+from shardforge.shard.client import ShardClient
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.messages import Describe, Description
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
@@ -53,7 +53,7 @@ async def rows(session: SessionState, relation: dict[str, Any] | None) -> list[t
         schema, name = relation.get("schemaname"), relation["relname"]
         spans = _spans(snapshot.table(schema, name, session.search_path))
     shown = bytes if session.access is None else without_values  # a bound is the beginning of a row's key
-    access = session.instance.store.access
+    access = session.instance.store.client
     stored = await transact(session.instance.store.coordinator, _stored)
     await access.locate()
     access.seed(existing(stored, _known(access, None)))
@@ -72,12 +72,14 @@ async def _stored(transaction: Transaction) -> dict[ShardId, ShardRow]:
     return {row.id: row for row in [decode_row(value) async for chunk in chunks for _, value in chunk]}
 
 
-def _known(access: Access, spans: list[tuple[bytes, bytes]] | None) -> list[ShardDescriptor]:
+def _known(access: ShardClient, spans: list[tuple[bytes, bytes]] | None) -> list[ShardDescriptor]:
     shards = [shard.descriptor for shard in access.router.shards if shard.descriptor.epoch]
     return [shard for shard in shards if spans is None or any(shard.span.overlaps(*span) for span in spans)]
 
 
-async def _descriptions(access: Access, shards: list[ShardDescriptor]) -> dict[ShardId, tuple[int | None, Description]]:
+async def _descriptions(
+    access: ShardClient, shards: list[ShardDescriptor]
+) -> dict[ShardId, tuple[int | None, Description]]:
     """The leaders that answer in time, with their answers."""
     asked = [asyncio.ensure_future(access.ask_over([shard.span.bounds], Describe())) for shard in shards]
     try:
@@ -93,7 +95,7 @@ async def _descriptions(access: Access, shards: list[ShardDescriptor]) -> dict[S
 def shards_of(instance: Instance, database: str, schema: str, table: str) -> set[ShardId]:
     """The shards that hold a table and its indexes. Raises QueryError 42P01, 3D000."""
     spans = _spans(instance.catalog.current(database).table(schema, table, ()))
-    return {shard.id for shard in _known(instance.store.access, spans)}
+    return {shard.id for shard in _known(instance.store.client, spans)}
 
 
 def _spans(table: Table) -> list[tuple[bytes, bytes]]:

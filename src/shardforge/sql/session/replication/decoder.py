@@ -19,10 +19,9 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from shardforge.encoding.keys import prefix_end
-from shardforge.ids import INFINITY, Timestamp
+from shardforge.ids import INFINITY, Bounds, Timestamp
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each, yield_now
-from shardforge.shard.leader.messages import Bounds
 from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog import snapshot as snapshots
@@ -186,7 +185,7 @@ class Decoder:
     async def _small(self, hints: Sequence[Hint]) -> None:
         """Transactions whose hints are all here, and that leave the catalog alone."""
         era = self._era
-        read = await read_changes(self._coordinator.access, [hint for hint in hints if era.spans.table_of(hint[1])])
+        read = await read_changes(self._coordinator.client, [hint for hint in hints if era.spans.table_of(hint[1])])
         changes = {timestamp: list(some) for timestamp, some in groupby(read, key=attrgetter("timestamp"))}
         for timestamp, own in groupby(hints, key=itemgetter(0)):
             self._timestamp = timestamp
@@ -274,7 +273,7 @@ class Decoder:
 
     async def _read(self, low: Hint, high: Hint, wanted: Callable[[bytes], object]) -> AsyncIterator[list[Change]]:
         async for hints in self._feed.hints(low, high):
-            yield await read_changes(self._coordinator.access, [hint for hint in hints if wanted(hint[1])])
+            yield await read_changes(self._coordinator.client, [hint for hint in hints if wanted(hint[1])])
 
     async def _entries(self, storages: Mapping[int, int], sent: Callable[[int], SentTable]) -> Portions[Noted]:
         reader = journal.EntryReader()

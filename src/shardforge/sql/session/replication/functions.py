@@ -107,7 +107,7 @@ class ReplicationFunctions:
         session, coordinator = self._session, self._session.coordinator
         if session.past is not None or (transactional and session.read_only):
             raise read_only.refusal("pg_logical_emit_message()", "" if session.past is None else session.past.hint)
-        if not coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+        if not coordinator.client.host.gate.allows(ClusterVersion.V0_4):
             raise QueryError("a message cannot be emitted until the cluster's version is 0.4", "55000")
         coordinator.check_room()  # the journal consists of deletions, which a full disk lets pass
 

@@ -133,7 +133,7 @@ class SessionSlots:
     async def confirm(self, name: str, confirmed: Timestamp, positions: Positions, decoded: Timestamp) -> Slot:
         """Move a slot on, whose changes were counted up to `decoded`. It never goes back. Raises: 55006, 55000."""
         kept, numbering = positions.restart(confirmed, decoded)
-        if not self._session.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+        if not self._session.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
             # Nodes of 0.3.0 show this as restart_lsn. They send only what follows `kept` all the same.
             confirmed = Timestamp(min(confirmed, lowest_row(kept, numbering)))
 

@@ -37,7 +37,7 @@ PAUSE: Final = Question("pause_subscription", tuple[int, int, int], int, _pause,
 def _subscription(session: SessionState, name: str) -> int:
     if session.access is not None:
         raise QueryError("must be superuser to pause a subscription", "42501")
-    if not session.coordinator.access.host.gate.allows(ClusterVersion.V0_4):
+    if not session.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
         raise QueryError("a subscription cannot pause until the cluster's version is 0.4", "55000")
     found = session.catalog.objects.named(Subscription, 0, name)
     if found is None:

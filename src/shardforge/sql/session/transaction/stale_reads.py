@@ -113,7 +113,7 @@ class Past:
                 hint=f"SET {LEVEL} = 'eventual' reads what this node holds, as it was {age_us / 1e6:.1f} seconds ago.",
             )
 
-    def ready_now(self) -> bool:
+    def try_ready(self) -> bool:
         """Whether a statement of one key may be answered outside a transaction, at the timestamp of this moment."""
         return not self._instance.standby and self._store.ready(self._age_us_max())
 
