@@ -5,7 +5,7 @@ from __future__ import annotations
 from shardforge.adapters.clock import SystemClock
 from shardforge.node.controller.shard_map import ShardMap
 from shardforge.node.shard_leaders import ShardLeaders
-from shardforge.shard.calls import Calls
+from shardforge.rpc.calls import Calls
 from shardforge.shard.peers import NoPeers
 from shardforge.txn.shards.controller_term import ControllerTerm
 from shardforge.txn.store import Store

@@ -21,9 +21,9 @@ from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.members import Member
 from shardforge.node.membership.address import ANNOUNCE, Announcement
 from shardforge.raft.messages import Message
+from shardforge.rpc.calls import Method
 from shardforge.server.server import CANCEL
 from shardforge.shard import client, command
-from shardforge.shard.calls import Method
 from shardforge.shard.leader import messages
 from shardforge.shard.ledger import Ledger
 from shardforge.shard.oracle.horizon import ProtectedTimestamp

@@ -24,8 +24,8 @@ from typing import Any
 
 from shardforge.encoding.keys import bucket_boundary, bucket_of
 from shardforge.errors import DatabaseError
+from shardforge.rpc.calls import Method
 from shardforge.scheduler.yielding import preemptible
-from shardforge.shard.calls import Method
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.sim.cluster import STEADY, SimNode, end_all, founding_shards
 from shardforge.sim.driver import Driver

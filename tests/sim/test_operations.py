@@ -13,7 +13,7 @@ from shardforge.cluster.members import machines_ever
 from shardforge.errors import NetworkError
 from shardforge.ids import NodeId
 from shardforge.node.membership.discovery import find_cluster
-from shardforge.shard.calls import pack
+from shardforge.rpc.calls import pack
 from shardforge.shard.files import MemoryFiles
 from shardforge.sim.run import play
 from shardforge.sim.world import SimClock, World

@@ -18,7 +18,7 @@ from shardforge.config import Config
 from shardforge.errors import ConsensusError
 from shardforge.node.controller import splits
 from shardforge.node.shard_leaders import CUT, HAND_OVER, ORDER, PAGE, SEAL
-from shardforge.shard.calls import Method
+from shardforge.rpc.calls import Method
 from shardforge.sim.network import Parcel
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
 

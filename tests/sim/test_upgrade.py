@@ -11,7 +11,7 @@ import pytest
 from shardforge.node.agent import REPORT, NodeAgent
 from shardforge.node.controller.version import VersionRaiser
 from shardforge.node.reports import AddressBook, Poll
-from shardforge.shard.calls import unpack
+from shardforge.rpc.calls import unpack
 from shardforge.shard.previous import REPORT_WITH_BOOK
 from shardforge.sim import upgrade
 from shardforge.sim.network import Parcel

@@ -24,9 +24,9 @@ from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.splits import SPLIT_SECONDS
 from shardforge.raft.messages import ConfState
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.peer.opening import Standing
-from shardforge.shard.calls import NOTHING, Method
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.host import Host
 from shardforge.shard.previous import completed_status

@@ -27,8 +27,8 @@ from shardforge.node.reports import (
     report_of,
 )
 from shardforge.ports import Blocking, Clock, Network
+from shardforge.rpc.calls import NOTHING, Calls, Method, pack, unpack
 from shardforge.shard.bootstrap import add_shards
-from shardforge.shard.calls import NOTHING, Calls, Method, pack, unpack
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.previous import REPORT_WITH_BOOK
 from shardforge.shard.services import ShardServices

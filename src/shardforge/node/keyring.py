@@ -14,7 +14,7 @@ from shardforge.config import SecurityConfig
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
-from shardforge.shard.calls import NOTHING, Calls, Method, pack, unpack
+from shardforge.rpc.calls import NOTHING, Calls, Method, pack, unpack
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 

@@ -16,8 +16,8 @@ import msgspec
 from shardforge.cluster.exclusion import excluded_nodes
 from shardforge.cluster.links import DOUBT_ROUNDS, ROUND_SECONDS, Connectivity, LinkReport, LinkTable, in_words
 from shardforge.ids import NodeId
+from shardforge.rpc.calls import Calls, Method
 from shardforge.scheduler.waiting import Signal, Tasks
-from shardforge.shard.calls import Calls, Method
 from shardforge.shard.oracle.messages import Leave
 from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices

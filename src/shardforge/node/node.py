@@ -46,6 +46,7 @@ from shardforge.node.reports import AddressBook
 from shardforge.node.space import DiskWatch
 from shardforge.node.term import TermRunner
 from shardforge.ports import Network
+from shardforge.rpc.calls import Method
 from shardforge.server.authentication import is_trusted, origin_of
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.peer.network import PeerNetwork
@@ -53,7 +54,6 @@ from shardforge.server.server import Server
 from shardforge.server.sessions import Sessions
 from shardforge.server.siblings import Siblings
 from shardforge.server.tls import Certificates
-from shardforge.shard.calls import Method
 from shardforge.shard.files import Shelf
 from shardforge.shard.host import FilesOf, Host
 from shardforge.shard.services import ShardServices

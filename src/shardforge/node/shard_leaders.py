@@ -13,9 +13,9 @@ from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.raft.confchange import ConfChange
+from shardforge.rpc.calls import NOTHING, A, Calls, Method, R
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls import NOTHING, A, Calls, Method, R
 from shardforge.shard.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.leader import Leader

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import Bounds, NodeId, ShardId, Timestamp
 from shardforge.ports import Clock, Network
+from shardforge.rpc.calls import pack, unpack
 from shardforge.scheduler.waiting import Signal, settle
-from shardforge.shard.calls import pack, unpack
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START, ShardDescriptor, Span
 from shardforge.shard.host import Host
 from shardforge.shard.leader.messages import (

@@ -15,7 +15,7 @@ import msgspec
 from shardforge.errors import NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler, Network
-from shardforge.shard.calls import Method, pack, unpack
+from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.versions import ClusterVersion
 
 FRAME: Final = ""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from shardforge.shard.calls import Method
+from shardforge.rpc.calls import Method
 from shardforge.versions import OLDEST
 
 RELEASE: Final = "0.3.0"

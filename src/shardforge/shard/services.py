@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.ports import Blocking, Clock, Network
+from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.calls import Calls
 from shardforge.shard.client import ShardClient
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.host import Host

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId, incarnation_of, node_of_session
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls import NOTHING, Method
 from shardforge.shard.leader.deadlock import Edge, choose_victim, find_cycle
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.membership import Membership

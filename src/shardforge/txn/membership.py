@@ -16,8 +16,8 @@ from typing import Any, Final, TypeVar, cast
 
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId
+from shardforge.rpc.calls import Method, packed, unpacked
 from shardforge.scheduler.waiting import Signal, Tasks, settle
-from shardforge.shard.calls import Method, packed, unpacked
 from shardforge.shard.client import PAUSE_SECONDS_MIN, UNREACHABLE_SECONDS
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.service import declared_dead

@@ -8,7 +8,7 @@ from shardforge.cluster.members import Member, admit, decode_member, encode_memb
 from shardforge.ids import NodeId
 from shardforge.node.membership.join import JoinRequest
 from shardforge.node.reports import NodeReport
-from shardforge.shard.calls import pack, unpack
+from shardforge.rpc.calls import pack, unpack
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, running_node
 from tests.three_nodes import Three, on_three, until

@@ -15,7 +15,7 @@ from shardforge.node.membership.join import JoinRequest
 from shardforge.node.reports import AddressBook
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.raft.messages import ConfState
-from shardforge.shard.calls import pack, unpack
+from shardforge.rpc.calls import pack, unpack
 from shardforge.shard.descriptor import Span
 
 FACTOR = 3

@@ -13,7 +13,7 @@ from shardforge.node.agent import REPORT
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.membership.address import ANNOUNCE, Announcement
 from shardforge.node.reports import AddressBook, Poll
-from shardforge.shard.calls import pack, unpack
+from shardforge.rpc.calls import pack, unpack
 from tests.asynchronous import given_by
 from tests.three_nodes import Three, on_three, until
 

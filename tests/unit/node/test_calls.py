@@ -4,7 +4,7 @@ import pytest
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId
-from shardforge.shard.calls import Calls, Method
+from shardforge.rpc.calls import Calls, Method
 from tests.fabric import Fabric
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)

@@ -18,8 +18,8 @@ from shardforge.ids import NodeId
 from shardforge.node import Node
 from shardforge.node.keyring import Keyring
 from shardforge.node.membership.join import JOIN, Admission, JoinRequest
+from shardforge.rpc.calls import pack, unpack
 from shardforge.server.peer.network import PeerNetwork
-from shardforge.shard.calls import pack, unpack
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import members, until
 

@@ -10,7 +10,7 @@ import pytest
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Watch
-from shardforge.shard.calls import Method, pack, unpack
+from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by

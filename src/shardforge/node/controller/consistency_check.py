@@ -23,7 +23,7 @@ from msgspec.structs import asdict
 from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
-from shardforge.shard.calls import NOTHING, Calls, Method, R
+from shardforge.rpc.calls import NOTHING, Calls, Method, R
 from shardforge.shard.host import Host
 from shardforge.shard.replica import Replica
 from shardforge.storage.engine import Snapshot

@@ -19,7 +19,7 @@ from shardforge.node.controller.overview import ShardSight
 from shardforge.node.reports import Drop
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.raft.confchange import ChangeKind, ConfChange
-from shardforge.shard.calls import Calls
+from shardforge.rpc.calls import Calls
 from shardforge.shard.descriptor import ShardDescriptor
 
 REPEAT_SECONDS = 0.9

@@ -25,7 +25,7 @@ from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.shard_leaders import CUT, ORDER, PAGE, SEAL, ShardLeaders
 from shardforge.ports import Clock
-from shardforge.shard.calls import A, Method, R
+from shardforge.rpc.calls import A, Method, R
 from shardforge.shard.client import ShardClient
 from shardforge.shard.command import Absorb, BeginMerge, Merge, Seal
 from shardforge.shard.descriptor import ShardDescriptor, Span, tiles

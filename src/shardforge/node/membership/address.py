@@ -22,7 +22,7 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock, Network
-from shardforge.shard.calls import pack, unpack
+from shardforge.rpc.calls import pack, unpack
 
 ANNOUNCE = "announce"
 """Says where a member is, and asks what its state is: "" when there was never such a member."""

@@ -24,9 +24,9 @@ from shardforge.node.membership.discovery import WHO
 from shardforge.node.membership.join import JOIN, Admission, JoinRequest
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock
+from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.server.peer.network import KEY_HINT, PeerNetwork
 from shardforge.server.peer.opening import Standing
-from shardforge.shard.calls import NOTHING, Method, pack, unpack
 from shardforge.sql.session.instance import Instance
 from shardforge.storage.layout import NodeIdentity
 

@@ -19,10 +19,10 @@ from shardforge.node.membership.discovery import WHO, find_cluster, survey
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock
+from shardforge.rpc.calls import pack
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.opening import Standing
 from shardforge.server.peer.outgoing import PAUSE_SECONDS_MAX
-from shardforge.shard.calls import pack
 from shardforge.storage.layout import NodeIdentity
 
 CALLERS_SECONDS: Final = PAUSE_SECONDS_MAX + 0.15

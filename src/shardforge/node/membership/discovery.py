@@ -10,7 +10,7 @@ from typing import Final
 from shardforge.cluster.founding import Decision, Presence, decide
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Clock
-from shardforge.shard.calls import NOTHING, Method, unpack
+from shardforge.rpc.calls import NOTHING, Method, unpack
 
 WHO: Final = Method("who", NOTHING, Presence, 3.0)
 """Asks who is at an address; open to anybody."""

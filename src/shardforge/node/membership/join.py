@@ -18,8 +18,8 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.membership import discovery
 from shardforge.node.reports import AddressBook
+from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.server.peer.network import PeerNetwork
-from shardforge.shard.calls import Method, pack, unpack
 
 PAUSE_SECONDS = 0.5
 

@@ -14,7 +14,7 @@ from shardforge.cluster.members import (
     member_key,
 )
 from shardforge.encoding.keys import meta_key
-from shardforge.shard.calls import pack, unpack
+from shardforge.rpc.calls import pack, unpack
 from shardforge.txn.shards.controller_term import ControllerTerm
 from shardforge.versions import OLDEST, ClusterVersion
 

@@ -16,8 +16,8 @@ import msgspec
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD, NodeId, Timestamp, TxnId
+from shardforge.rpc.calls import Method
 from shardforge.scheduler.yielding import ROWS, preemptible, yield_now
-from shardforge.shard.calls import Method
 from shardforge.shard.command import Miss, Outcome
 from shardforge.shard.leader.bulk_loads import back_to_streaming
 from shardforge.shard.leader.leader import Leader

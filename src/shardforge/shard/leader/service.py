@@ -10,8 +10,8 @@ from typing import Any, TypeAlias
 from shardforge.errors import TransactionError
 from shardforge.ids import NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
+from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import settle
-from shardforge.shard.calls import Calls
 from shardforge.shard.client import ShardClient
 from shardforge.shard.command import Command, Outcome
 from shardforge.shard.leader import bulk_loads, commits, endings, locking, messages, orphans, reads, stored, validation

@@ -15,9 +15,9 @@ from typing import Final, Protocol, TypeAlias
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import Bounds, NodeId, Timestamp
+from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
-from shardforge.shard.calls import Method
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import Answer, Call

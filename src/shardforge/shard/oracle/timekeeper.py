@@ -17,8 +17,8 @@ import msgspec
 
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
+from shardforge.rpc.calls import Calls, Method
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.calls import Calls, Method
 from shardforge.shard.host import Host
 from shardforge.shard.oracle.authority import Authority, Term
 from shardforge.shard.oracle.clocks import (

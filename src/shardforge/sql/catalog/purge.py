@@ -17,8 +17,8 @@ from typing import Final
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, TransactionError
 from shardforge.ids import INFINITY, Timestamp
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.yielding import each, run_preemptible
-from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
 from shardforge.sql.catalog.sharing.journal import Revision

@@ -22,7 +22,7 @@ from shardforge.config import ColumnsConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.ports import Clock
-from shardforge.shard.calls import NOTHING, Method
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.copy import RETRY_SECONDS, ColumnarCopy, is_expected

@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD
 from shardforge.ports import Clock
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import each, preemptible, yield_point
-from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
 from shardforge.sql.catalog.sharing.journal import Revision

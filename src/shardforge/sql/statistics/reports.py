@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
-from shardforge.shard.calls import NOTHING, Method
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.sql.statistics.changes import ChangeCounts
 from shardforge.txn.membership import Membership
 

@@ -16,7 +16,7 @@ import msgspec
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import TxnId
-from shardforge.shard.calls import NOTHING, Method
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, TableLocks, Ticket, Waiter, modes_of
 

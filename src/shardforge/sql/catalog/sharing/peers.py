@@ -9,8 +9,8 @@ from typing import Final, TypeVar
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
+from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.calls import Method
 from shardforge.shard.leader.service import declared_dead
 from shardforge.txn.membership import Membership
 

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.cleanup import undone_by
-from shardforge.shard.calls import NOTHING, Method
 from shardforge.sql.catalog.sharing import journal
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers, outcome_of

@@ -20,7 +20,7 @@ import msgspec
 
 from shardforge.encoding.keys import KeyColumn, key_encoder
 from shardforge.errors import ConsensusError, DatabaseError
-from shardforge.shard.calls import Method, pack, unpack
+from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.shard.client import Shard
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
+from shardforge.rpc.calls import NOTHING
 from shardforge.scheduler.yielding import each
-from shardforge.shard.calls import NOTHING
 from shardforge.sql.catalog.progress import CopyProgress, IndexProgress
 from shardforge.sql.catalog.relations import Activity
 from shardforge.sql.functions.system.system_columns import transaction_number

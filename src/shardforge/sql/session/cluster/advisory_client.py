@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, TransactionError
 from shardforge.ids import TxnId
-from shardforge.shard.calls import NOTHING, Method
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.waits import LockWaits, lock_timeout
 from shardforge.sql.session.cluster.advisory_table import (

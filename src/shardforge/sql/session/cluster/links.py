@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable
 from typing import Final, Generic, TypeVar
 
 from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.rpc.calls import Method
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls import Method
 from shardforge.txn.membership import Membership
 
 M = TypeVar("M")

@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from shardforge.errors import QueryError
-from shardforge.shard.calls import NOTHING, Method
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.sql.session.channels import Channels, Deliveries, Notification, Sent
 from shardforge.sql.session.cluster.links import BATCH_SECONDS, Links
 from shardforge.txn.membership import Membership

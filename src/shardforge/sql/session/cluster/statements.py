@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from shardforge.rpc.calls import NOTHING
 from shardforge.scheduler.yielding import each
-from shardforge.shard.calls import NOTHING
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry.statement_metrics import Figures, Identity, summed

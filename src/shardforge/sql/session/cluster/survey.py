@@ -11,8 +11,8 @@ from typing import Any, Final, Generic, TypeVar
 
 from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import node_of_session
+from shardforge.rpc.calls import Method
 from shardforge.scheduler.yielding import preemptible
-from shardforge.shard.calls import Method
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.membership import Membership
 from shardforge.versions import OLDEST, ClusterVersion

@@ -14,7 +14,7 @@ import msgspec
 
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, StorageError
-from shardforge.shard.calls import NOTHING, Method, pack, unpack
+from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.coordinator import Transaction

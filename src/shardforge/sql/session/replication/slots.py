@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.shard.calls import NOTHING
+from shardforge.rpc.calls import NOTHING
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions, advanced, lowest_row
 from shardforge.sql.catalog.replication.slots import (

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ports import Upstream
-from shardforge.shard.calls import NOTHING
+from shardforge.rpc.calls import NOTHING
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.replication.connections import UNHINDERED

@@ -1,0 +1,1 @@
+"""Calls between nodes, and between the processes that run on them."""
