@@ -76,7 +76,7 @@ COMPILED: Final = {
     "telemetry": "counters statement_tallies",
     "txn": (
         "commit conditional_locks coordinator membership newest point_reads row_locks rows scan snapshots spans "
-        "transaction writes"
+        "states transaction writes"
     ),
     "txn.past": "store",
 }

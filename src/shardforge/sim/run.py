@@ -271,8 +271,8 @@ class _Simulation:
     async def _decided(self) -> None:
         """Return when the commits have ended whose clients did not wait. A judge's statements have to see one state."""
         live = [node.store.coordinator.live for node in self._nodes if node.serves]
-        for transaction in [one for some in live for one in some.values() if one.undecided]:
-            while not transaction.forgotten:  # noqa: ASYNC110 - its one callback belongs to its session
+        for txn, living in [(txn, some) for some in live for txn, one in some.items() if one.undecided]:
+            while txn in living:  # noqa: ASYNC110 - its one callback belongs to its session
                 await asyncio.sleep(COMPARE_SECONDS)
 
     async def _insist(self, what: str) -> bool:

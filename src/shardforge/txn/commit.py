@@ -13,11 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.ids import INFINITY, META_SHARD, Timestamp
-from shardforge.scheduler.waiting import settle
 from shardforge.scheduler.yielding import each, preemptible
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import KeyValue, Outcome
@@ -44,6 +44,7 @@ from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import stream
 from shardforge.txn.row_locks import current_shards
 from shardforge.txn.rows import ReadSet
+from shardforge.txn.states import TxnState
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -74,10 +75,14 @@ def _unreachable(error: DatabaseError) -> TransactionError:
 
 
 class CommitProcess:
-    """One transaction's way from COMMIT to its outcome. `answer` gets the error for the client, or None."""
+    """One transaction's way from COMMIT to its outcome. `reply` gets the error for the client, or None."""
 
-    def __init__(self, coordinator: Coordinator, transaction: Transaction) -> None:
-        self.answer: asyncio.Future[DatabaseError | None] = asyncio.get_running_loop().create_future()
+    def __init__(
+        self, coordinator: Coordinator, transaction: Transaction, reply: Callable[[DatabaseError | None], None]
+    ) -> None:
+        self._reply: Callable[[DatabaseError | None], None] | None = reply
+        self._given_up = False
+        """Whether the client waits no more. It may have looked for the rows, and must not get them afterwards."""
         self._coordinator = coordinator
         self._transaction = transaction
         self._anchor = b""
@@ -94,6 +99,17 @@ class CommitProcess:
         """Begin to commit."""
         if not self._try_begin():
             _ = self._coordinator.tasks.spawn(self._run())
+
+    def abandon(self) -> None:
+        """The client waits no more. It gets no reply, and no further attempt begins."""
+        if self._reply is not None:
+            self._reply, self._given_up = None, True
+
+    def _answer(self, error: DatabaseError | None) -> None:
+        reply = self._reply
+        if reply is not None:
+            self._reply, self._given_up = None, error is not None
+            reply(error)
 
     # ---- one shard of this process, without a task -----------------------------------------------
 
@@ -119,7 +135,8 @@ class CommitProcess:
         self._leader = leader
         self._timestamp = try_commit(leader, transaction.id, shards[home], writes, reads, self._ordered_here)
         if self._timestamp:
-            self._anchor, transaction.marking = writes[0][0], True
+            self._anchor = writes[0][0]
+            transaction.become(TxnState.MARKING)
         return self._timestamp > 0
 
     def _ordered_here(self, outcome: Outcome) -> None:
@@ -128,7 +145,7 @@ class CommitProcess:
         if outcome is Outcome.APPLIED and not leader.over:
             self._coordinator.forget(self._transaction)
             self._decided(self._timestamp)
-            settle(self.answer, None)
+            self._answer(None)
             return
         if outcome is Outcome.NO_ROOM:
             _ = self._coordinator.tasks.spawn(self._end(_ABORTED, leader.failure(outcome)))
@@ -170,21 +187,18 @@ class CommitProcess:
             if refusal is None or refusal.sqlstate != "40003":
                 await self._end(timestamp, refusal)
         finally:
-            if self._transaction.undecided:  # the leaders end what it has left
+            if self._transaction.state in (TxnState.COMMITTING, TxnState.MARKING):  # the leaders end what it has left
                 self._coordinator.forget(self._transaction)
-            if not self.answer.done():
-                self.answer.set_result(None if self._transaction.committed else unknown_outcome())
-
-    def _is_given_up(self) -> bool:
-        """Whether the client waits no more. It may have looked for the rows, and must not get them afterwards."""
-        return self.answer.done() and (self.answer.cancelled() or self.answer.result() is not None)
+            if self._reply is not None:
+                self._answer(None if self._transaction.committed else unknown_outcome())
 
     async def _attempt(self) -> Timestamp | None:
         """The commit timestamp; 0 if it is aborted; None if a leader has changed. Raises a refusal."""
         transaction, locks = self._transaction, self._transaction.row_locks
-        if transaction.marking and self._is_given_up():
+        first = transaction.state is TxnState.COMMITTING
+        if not first and self._given_up:
             return _ABORTED
-        if not transaction.marking and self._needs_streaming():
+        if first and self._needs_streaming():
             await preemptible(stream(self._coordinator, transaction, everything=True))
         parts = self._parts()
         lock_epochs, home = dict(locks.present()), self._coordinator.router.shard_of(self._anchor)
@@ -194,7 +208,9 @@ class CommitProcess:
             checks.pop(home, None)
         if any(shard.retired for shard in lock_epochs):  # others may have run amid a large transaction's work
             return None
-        txn, early, transaction.marking = transaction.id, self._is_early(home), True
+        if first:
+            transaction.become(TxnState.MARKING)
+        txn, early = transaction.id, self._is_early(home)
         if len(parts) == 1 and not checks and parts[home] and not self._prepared:
             return await self._decide(
                 home, OnePhaseCommit(txn, lock_epochs[home], self._anchor, parts[home], reads, early)
@@ -302,10 +318,10 @@ class CommitProcess:
                 raise  # the leader refuses every copy of the call
             failure = error
             if error.sqlstate == "57P03":  # the client has waited long enough
-                settle(self.answer, unknown_outcome())
+                self._answer(unknown_outcome())
         if decided is not None and not decided.final:
             self._transaction.timestamp = decided.timestamp or _ABORTED
-            settle(self.answer, None)
+            self._answer(None)
         if decided is None or not decided.final:
             decided = cast(
                 "Decided", await self._insist(Inquire(self._transaction.id, self._anchor, failure is not None))
@@ -335,7 +351,7 @@ class CommitProcess:
             except DatabaseError as error:
                 if error.sqlstate != "57P03":
                     raise unknown_outcome() from error
-                settle(self.answer, unknown_outcome())
+                self._answer(unknown_outcome())
             await asyncio.sleep(AGAIN_SECONDS)
 
     async def _end(self, timestamp: Timestamp, refusal: DatabaseError | None) -> None:
@@ -352,12 +368,13 @@ class CommitProcess:
         if ahead:  # whoever begins after the answer has to read above it
             await coordinator.oracle.reach(timestamp)
         self._decided(timestamp)
-        settle(self.answer, None if timestamp else refusal or lost_locks())
+        self._answer(None if timestamp else refusal or lost_locks())
 
     def _decided(self, timestamp: Timestamp) -> None:
         transaction = self._transaction
         self._coordinator.oracle.hear(timestamp)
-        transaction.undecided, transaction.committed, transaction.timestamp = False, timestamp > 0, timestamp
+        transaction.timestamp = timestamp
+        transaction.become(TxnState.COMMITTED if timestamp else TxnState.ENDED)
         if transaction.on_end is not None:
             transaction.on_end(transaction.committed)
 

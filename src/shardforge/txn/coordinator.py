@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Protocol
 
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
 from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, ShardId, Timestamp, TxnId
-from shardforge.scheduler.waiting import Tasks, ended
+from shardforge.scheduler.waiting import Tasks, ended, settle
 from shardforge.scheduler.yielding import free_later
 from shardforge.shard.client import Shard, ShardClient, ask_all
 from shardforge.shard.command import Clear
@@ -34,6 +35,7 @@ from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.row_locks import FREED_SECONDS, current_shards
 from shardforge.txn.rows import Isolation, Locked, WaitPolicy
 from shardforge.txn.snapshots import Snapshots
+from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 from shardforge.txn.writes import WriteMemory
 
@@ -208,17 +210,28 @@ class Coordinator:
 
     # ---- the end of a transaction ----------------------------------------------------------------
 
-    def commit(self, transaction: Transaction) -> asyncio.Future[DatabaseError | None]:
-        """Commit what the transaction wrote; the error for its client, if any. It is finished in any case."""
-        process = CommitProcess(self, transaction)
+    def commit(self, transaction: Transaction, reply: Callable[[DatabaseError | None], None]) -> CommitProcess:
+        """Commit what a transaction has written. `reply` gets the error for its client or None, maybe at once."""
+        transaction.become(TxnState.COMMITTING)
+        process = CommitProcess(self, transaction, reply)
         process.begin()
-        return process.answer
+        return process
+
+    async def await_commit(self, transaction: Transaction) -> None:
+        """`commit`, which raises the error. A cancellation does not stop the attempt that is under way."""
+        answer: asyncio.Future[DatabaseError | None] = asyncio.get_running_loop().create_future()
+        process = self.commit(transaction, partial(settle, answer))
+        try:
+            error = await answer
+        except asyncio.CancelledError:
+            process.abandon()
+            raise
+        if error is not None:
+            raise error
 
     def forget(self, transaction: Transaction) -> None:
         """Let go of what this process holds for a transaction. No reclaim hears of it from now on."""
-        if transaction.forgotten:
-            return
-        transaction.forgotten = True
+        transaction.become(TxnState.ENDED if transaction.is_open else TxnState.FINISHING)
         self.active -= 1
         self.live.pop(transaction.id, None)
         transaction.row_locks.close()

@@ -9,6 +9,7 @@ from shardforge.ids import ShardId, TxnId
 from shardforge.shard.descriptor import Span
 from shardforge.shard.leader.messages import Location, MovedError
 from shardforge.shard.leader.reclaim import ReclaimedLock
+from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 
 KEYS_A_PAGE: Final = 4_000
@@ -43,7 +44,8 @@ class ReclaimedLocks:
                 held = [(key, transaction.locks.get(key)) for key in keys if span.start <= key < span.end]
                 locks = [(key, lock.strength, lock.version) for key, lock in held if lock is not None]
                 lock_epoch = transaction.row_locks.roll_in(span)
-                claims.append(ReclaimedLock(transaction.id, lock_epoch, not transaction.marking, locks))
+                streaming = transaction.state is not TxnState.MARKING
+                claims.append(ReclaimedLock(transaction.id, lock_epoch, streaming, locks))
             looked += len(keys)
             if looked >= KEYS_A_PAGE:
                 self._begun[shard] = tenure, left

@@ -35,6 +35,7 @@ from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, try_fetch
 from shardforge.txn.rows import HeldLock, Isolation, Locked, ReadSet, WaitPolicy
 from shardforge.txn.scan import CHUNK_MAX, CHUNK_MIN, UNLIMITED, Chunk, Head, Scan, heads
 from shardforge.txn.spans import SpanScan
+from shardforge.txn.states import TxnState, may_follow
 from shardforge.txn.writes import WriteBuffer
 
 if TYPE_CHECKING:
@@ -108,28 +109,36 @@ class Transaction:
         """The node that it asks for a row at this moment."""
         self._last: HeldLock | None = None
         self.reads = ReadSet() if isolation is Isolation.SERIALIZABLE and not read_only else None
-        self.undecided = False
-        """Whether its commit is under way, or has ended without anybody knowing how."""
-        self.committed = False
-        """Whether its commit is known to have happened."""
+        self.state = TxnState.OPEN
         self.timestamp = Timestamp(0)
         """That of its commit."""
-        self.marking = False
-        """Whether its COMMIT may have set marks."""
-        self.forgotten = False
         self.on_end: Callable[[bool], None] | None = None
         """Called once with whether it is committed, when a commit that nobody waits for any more is decided."""
         self._savepoints: list[tuple[int, int]] = []
         self.lock_log: list[tuple[bytes, HeldLock | None]] = []
         """The locks taken since the first savepoint, each with the one that the row had before."""
-        self._open = True
         self.stays = False
         """Whether statements that begin inside another one read at its snapshot."""
 
     @property
     def is_open(self) -> bool:
         """Whether neither commit nor rollback has begun."""
-        return self._open
+        return self.state is TxnState.OPEN
+
+    @property
+    def undecided(self) -> bool:
+        """Whether its commit is under way, or has ended without anybody knowing how."""
+        return not (self.committed or self.is_open or self.state is TxnState.ENDED)
+
+    @property
+    def committed(self) -> bool:
+        """Whether its commit is known to have happened."""
+        return self.state is TxnState.COMMITTED
+
+    def become(self, state: TxnState) -> None:
+        """Take the next step of its life."""
+        assert may_follow(self.state, state), f"a transaction cannot go from {self.state} to {state}"
+        self.state = state
 
     @property
     def has_written(self) -> bool:
@@ -495,7 +504,7 @@ class Transaction:
         self.writes.set(key, None)
 
     def _check_write(self, key: bytes, *, blind: bool) -> None:
-        assert self._open, "the transaction has ended"
+        assert self.is_open, "the transaction has ended"
         if self._coordinator.frozen:
             self._coordinator.check_thawed(key)
         if self.read_only and not self.writes_temporary:
@@ -556,7 +565,7 @@ class Transaction:
 
     async def cause_of(self, error: DatabaseError) -> DatabaseError:
         """The error to tell for a statement that has failed. Who has lost locks may have met what they kept away."""
-        if self._open and self.locks and error.sqlstate.startswith(_OF_ROWS):
+        if self.is_open and self.locks and error.sqlstate.startswith(_OF_ROWS):
             try:
                 await self.row_locks.check()
             except DatabaseError as lost:
@@ -568,13 +577,9 @@ class Transaction:
 
         Raises 40001 (nothing was written; retry the transaction) or 40003 (the outcome is unknown).
         """
-        assert self._open, "the transaction has ended"
-        self._open = False
+        assert self.is_open, "the transaction has ended"
         if self.has_written:
-            self.undecided = True
-            error = await self._coordinator.commit(self)
-            if error is not None:
-                raise error
+            await self._coordinator.await_commit(self)
         elif self.row_locks.shards:
             await self._coordinator.finish(self, Timestamp(0), checked=bool(self.locks))
         else:
@@ -582,6 +587,5 @@ class Transaction:
 
     async def rollback(self) -> None:
         """Drop writes and locks. No effect on a transaction that has ended."""
-        if self._open:
-            self._open = False
+        if self.is_open:
             await self._coordinator.finish(self, Timestamp(0))
