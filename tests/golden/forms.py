@@ -9,7 +9,6 @@ from __future__ import annotations
 import importlib
 import json
 import re
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args
 
@@ -23,8 +22,7 @@ from shardforge.node.membership.address import ANNOUNCE, Announcement
 from shardforge.raft.messages import Message
 from shardforge.rpc.calls import Method
 from shardforge.server.server import CANCEL
-from shardforge.shard import client, command
-from shardforge.shard.leader import messages
+from shardforge.shard import client, command, wire
 from shardforge.shard.ledger import Ledger
 from shardforge.shard.oracle.horizon import ProtectedTimestamp
 from shardforge.shard.snapshot import transfer
@@ -34,7 +32,7 @@ from shardforge.txn.shards.shardmap import ShardRow
 from tests.paths import ROOT
 
 RECORDED = ROOT / "src" / "shardforge" / "sim" / "previous_forms.json"
-AS_BYTES = (CANCEL, client.LOCATE, messages.METHOD, transfer.METHOD, transfer.PRESENT)
+AS_BYTES = (CANCEL, client.LOCATE, wire.METHOD, transfer.METHOD, transfer.PRESENT)
 """Methods that have no `Method`."""
 STORED = (
     command.Intent,
@@ -65,7 +63,7 @@ def forms() -> dict[str, Any]:
     kinds: dict[str, Any] = {f"method {name}": tuple[one.takes, one.gives] for name, one in methods().items()}
     kinds |= {f"method {name}": tuple[bytes, bytes] for name in AS_BYTES}
     kinds |= {f"method {ANNOUNCE}": tuple[Announcement, str], "raft": Message}
-    tagged = {"call": _below(messages.Call), "answer": _below(messages.Answer), "command": get_args(command.Command)}
+    tagged = {"call": get_args(wire.AnyCall), "answer": get_args(wire.AnyAnswer), "command": get_args(command.Command)}
     for family, members in tagged.items():
         kinds |= {f"{family} {one.__struct_config__.tag}": one for one in members if one.__struct_config__.tag}
     catalog = [one for module in (descriptors, named_objects) for one in vars(module).values() if _is_struct(one)]
@@ -75,13 +73,6 @@ def forms() -> dict[str, Any]:
 
 def _is_struct(value: object) -> bool:
     return isinstance(value, type) and issubclass(value, msgspec.Struct) and value is not msgspec.Struct
-
-
-def _below(kind: type) -> Iterator[Any]:
-    for one in kind.__subclasses__():
-        if one.__module__.startswith("shardforge."):
-            yield one
-            yield from _below(one)
 
 
 def shape_of(kind: Any) -> Any:

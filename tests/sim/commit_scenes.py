@@ -13,9 +13,17 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.shard.leader.messages import Decide, Finish, Inquire, OnePhaseCommit, Prewrite, TxnCall, Unlock
+from shardforge.shard.leader.messages import (
+    Allocate,
+    Decide,
+    Finish,
+    Inquire,
+    OnePhaseCommit,
+    Prewrite,
+    TxnCall,
+    Unlock,
+)
 from shardforge.shard.leader.reclaim import LIVING, LOCK_RECLAIM
-from shardforge.shard.oracle.messages import Allocate
 from tests.sim.scenes import Cluster, Held, SceneClient, boundary_of, run_scene, until
 
 CLIENT = 4

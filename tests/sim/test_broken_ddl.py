@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from shardforge.shard.oracle.messages import Allocate, Renew
+from shardforge.shard.leader.messages import Allocate, Renew
 from shardforge.sql.catalog.sharing import journal, notes
 from shardforge.sql.catalog.sharing.notes import RELEASE, REQUEST, Notes
 from shardforge.sql.catalog.sharing.peers import Peers

@@ -15,8 +15,18 @@ from shardforge.backup.plan import Selection
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
 from shardforge.shard.command import Commit, Ingest, Piece, PrepareFile
-from shardforge.shard.leader.messages import Close, Decide, Finish, IntentsIn, Order, Prewrite, Stream, Unmark
-from shardforge.shard.leader.stored import Measure, ReadPortion
+from shardforge.shard.leader.messages import (
+    Close,
+    Decide,
+    Finish,
+    IntentsIn,
+    Measure,
+    Order,
+    Prewrite,
+    ReadPortion,
+    Stream,
+    Unmark,
+)
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import encoding, jobs, sources
 from shardforge.sql.ddl.backfill import by_workers

@@ -8,8 +8,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.server import sessions
-from shardforge.shard.leader.messages import ReadKeys
-from shardforge.shard.oracle.messages import Allocate
+from shardforge.shard.leader.messages import Allocate, ReadKeys
 from shardforge.sim.run import simulate
 from shardforge.sql.catalog.sharing import readability
 from shardforge.sql.catalog.sharing.notes import RELEASE

@@ -8,8 +8,8 @@ from contextlib import closing
 import pytest
 
 from shardforge.shard.leader import watches
-from shardforge.shard.leader.messages import Finish, ReadChanges, VersionsIn
-from shardforge.shard.leader.watches import WAKE, Pull, Watch
+from shardforge.shard.leader.messages import Finish, Pull, ReadChanges, VersionsIn
+from shardforge.shard.leader.watches import WAKE, Watch
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.feeds import change_watcher
 from shardforge.txn.feeds.feed import Feed, changes

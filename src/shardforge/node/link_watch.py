@@ -18,7 +18,7 @@ from shardforge.cluster.links import DOUBT_ROUNDS, ROUND_SECONDS, Connectivity, 
 from shardforge.ids import NodeId
 from shardforge.rpc.calls import Calls, Method
 from shardforge.scheduler.waiting import Signal, Tasks
-from shardforge.shard.oracle.messages import Leave
+from shardforge.shard.leader.messages import Leave
 from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.versions import ClusterVersion

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import Bounds, NodeId, ShardId, Timestamp
@@ -21,24 +21,21 @@ from shardforge.scheduler.waiting import Signal, settle
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START, ShardDescriptor, Span
 from shardforge.shard.host import Host
 from shardforge.shard.leader.messages import (
-    METHOD,
-    MOVED,
-    WORKING,
     Answer,
     Call,
     Close,
-    ClosedAt,
     Location,
     MovedError,
-    decode,
-    encode,
 )
 from shardforge.shard.reader import ShardReader
 from shardforge.shard.replica import Replica
 from shardforge.shard.router import Router
+from shardforge.shard.wire import ANSWERS, METHOD, MOVED, WORKING, decode, encode
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
+
+A = TypeVar("A", bound=Answer)
 
 LOCATE: Final = "shard.locate"
 UNKNOWN: Final = ShardId(-1)
@@ -103,15 +100,15 @@ class Shard:
 
     # ---- calls -----------------------------------------------------------------------------------
 
-    async def ask(self, call: Call) -> Any:
+    async def ask(self, call: Call[A]) -> A:
         """The leader's answer. Raises its refusal, MovedError, and 57P03 when there is no leader for long."""
         leader = self.leader
         if leader is None:
             return await self._by_message(call)
-        answer = leader.answer(call)
+        answer = leader.leaders.answer(leader, call)
         return answer if isinstance(answer, Answer) else await answer
 
-    async def _by_message(self, call: Call) -> Any:
+    async def _by_message(self, call: Call[A]) -> A:
         client = self._client
         client.calls += 1
         number, repeated, working = client.calls, False, False
@@ -133,7 +130,7 @@ class Shard:
             elif data == MOVED:
                 client.forget(self)
             elif data:
-                return decode(data, of_calls=False)
+                return cast("A", decode(data, ANSWERS))
             elif (
                 client.now() - max(heard, self.recovering_at) > UNREACHABLE_SECONDS or client.failure(self) is not None
             ):
@@ -144,13 +141,13 @@ class Shard:
                 repeated, pause, seconds = True, min(2 * pause, PAUSE_SECONDS_MAX), 2 * ANSWER_SECONDS
         raise MovedError
 
-    def _send(self, number: int, repeated: bool, call: Call | None, seconds: float) -> asyncio.Future[bytes]:
+    def _send(self, number: int, repeated: bool, call: Call[Answer] | None, seconds: float) -> asyncio.Future[bytes]:
         body = encode((self.id, self.tenure, number, repeated, call))
         sent = self._client.network.call(self.node, METHOD, body, seconds + len(body) / BYTES_A_SECOND)
         self._sent[sent] = None
         return sent
 
-    def send_once(self, call: Call) -> asyncio.Future[bytes]:
+    def send_once(self, call: Call[Answer]) -> asyncio.Future[bytes]:
         """Send a call that only reads to a leader in another process. `answer_in` has to follow."""
         self._client.calls += 1
         return self._send(self._client.calls, False, call, ANSWER_SECONDS)
@@ -161,7 +158,7 @@ class Shard:
         if sent.cancelled() or sent.exception() is not None or sent.result() in (MOVED, WORKING):
             return None
         try:
-            return decode(sent.result(), of_calls=False)
+            return decode(sent.result(), ANSWERS)
         except NetworkError:
             return None
 
@@ -230,7 +227,7 @@ class Shard:
         replica = self._client.host.find(self.id)
         if replica is None:
             return None
-        closed: ClosedAt = await self.ask(Close(timestamp, wait=True, spans=spans))
+        closed = await self.ask(Close(timestamp, wait=True, spans=spans))
         applied = Signal()
         if replica.when_applied(closed.index, applied.send):
             await applied.wait(COPY_SECONDS)
@@ -290,7 +287,7 @@ class ShardClient:
 
     # ---- calls that follow moves -----------------------------------------------------------------
 
-    async def ask_at(self, key: bytes, call: Call) -> Any:
+    async def ask_at(self, key: bytes, call: Call[A]) -> A:
         """The answer of whichever leader has a key. Raises: as `Shard.ask`, but for MovedError."""
         while True:
             try:
@@ -298,14 +295,14 @@ class ShardClient:
             except MovedError:
                 continue
 
-    async def ask_over(self, spans: Iterable[Bounds], call: Call) -> list[tuple[Shard, Any]]:
+    async def ask_over(self, spans: Iterable[Bounds], call: Call[A]) -> list[tuple[Shard, A]]:
         """The answers of leaders that together have all keys of the spans. Raises: as `ask_at`."""
-        found: list[tuple[Shard, Any]] = []
+        found: list[tuple[Shard, A]] = []
         while True:
             shards = list({shard: None for start, end in spans for shard, _, _ in self.router.shards_of(start, end)})
             answers = await ask_all([(shard, call) for shard in shards])
             pairs = list(zip(shards, answers, strict=True))
-            found += [pair for pair in pairs if pair[1] is not None]
+            found += [(shard, answer) for shard, answer in pairs if answer is not None]
             spans = [shard.descriptor.span.bounds for shard, answer in pairs if answer is None]
             if not spans:
                 return found
@@ -377,7 +374,7 @@ class ShardClient:
         return pack(serving + self.recovering)
 
 
-async def ask_all(calls: Sequence[tuple[Shard, Call]]) -> list[Any]:
+async def ask_all(calls: Sequence[tuple[Shard, Call[A]]]) -> list[A | None]:
     """Make calls at once, and return their answers; None for each that met MovedError.
 
     Raises: the first other error, when all calls have ended.
@@ -394,10 +391,10 @@ async def ask_all(calls: Sequence[tuple[Shard, Call]]) -> list[Any]:
     for answer in found:
         if isinstance(answer, DatabaseError):
             raise answer
-    return found
+    return cast("list[A | None]", found)
 
 
-async def _outcome(shard: Shard, call: Call) -> Any:
+async def _outcome(shard: Shard, call: Call[A]) -> A | DatabaseError | None:
     try:
         return await shard.ask(call)
     except MovedError:

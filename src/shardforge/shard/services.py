@@ -15,14 +15,13 @@ from shardforge.shard.client import ShardClient
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.host import Host
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.messages import Location
+from shardforge.shard.leader.messages import Allocate, Join, Leave, Location, News, Renew, Reserve
 from shardforge.shard.leader.reads import RemoteFilters, read_index_for
 from shardforge.shard.leader.reclaim import LIVING, LOCK_RECLAIM, ReclaimedLock
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.oracle.messages import Allocate, Join, Leave, News, Renew, Reserve
 from shardforge.shard.oracle.timekeeper import Timekeeper
 
 
@@ -70,11 +69,11 @@ class ShardServices:
             self.client, authority, self.oracle, calls, clock, blocking, retention_us, remote_filters
         )
         self.watches = Watches(leaders)
-        leaders.handle(Allocate, self._on_draw)
-        leaders.handle(Reserve, lambda _, call: authority.reserve(call))
-        leaders.handle(Join, lambda _, call: authority.join(call))
-        leaders.handle(Renew, lambda _, call: authority.renew(call))
-        leaders.handle(Leave, lambda _, call: authority.leave(call))
+        leaders.handle(Allocate.answered_by(self._on_draw))
+        leaders.handle(Reserve.answered_by(lambda _, call: authority.reserve(call)))
+        leaders.handle(Join.answered_by(lambda _, call: authority.join(call)))
+        leaders.handle(Renew.answered_by(lambda _, call: authority.renew(call)))
+        leaders.handle(Leave.answered_by(lambda _, call: authority.leave(call)))
 
     @property
     def controller(self) -> NodeId | None:

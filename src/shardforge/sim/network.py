@@ -12,6 +12,7 @@ from typing import NamedTuple
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler, refused
+from shardforge.shard import wire
 from shardforge.shard.leader import messages
 from shardforge.sim.world import World
 
@@ -41,9 +42,9 @@ class Parcel(NamedTuple):
     """The bytes of an answer that is no error."""
 
     @property
-    def call(self) -> messages.Call | None:
+    def call(self) -> messages.Call[messages.Answer] | None:
         """The call to a shard's leader, if it is one."""
-        return messages.decode(self.body, of_calls=True)[-1] if self.method == messages.METHOD else None
+        return wire.decode(self.body, wire.CALLS)[-1] if self.method == wire.METHOD else None
 
 
 class _Call(NamedTuple):

@@ -17,8 +17,7 @@ import msgspec
 
 from shardforge.node.agent import NodeAgent
 from shardforge.raft.messages import EntryKind
-from shardforge.shard import command, previous
-from shardforge.shard.leader import messages
+from shardforge.shard import command, previous, wire
 from shardforge.shard.peers import decode_frame
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.network import RAFT, Parcel
@@ -113,7 +112,7 @@ def _forms_in(parcel: Parcel) -> Iterator[str]:
     if (call := parcel.call) is not None:
         yield form_of("call", type(call))
         if parcel.answer is not None:
-            yield form_of("answer", type(messages.decode(parcel.answer, of_calls=False)))
+            yield form_of("answer", type(wire.decode(parcel.answer, wire.ANSWERS)))
 
 
 def _commands_in(commands: Sequence[Any]) -> Iterator[str]:

@@ -20,9 +20,9 @@ from shardforge.rpc.calls import Method, packed, unpacked
 from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.shard.client import PAUSE_SECONDS_MIN, UNREACHABLE_SECONDS
 from shardforge.shard.descriptor import META_START
+from shardforge.shard.leader.messages import Join, Leave, Renew
 from shardforge.shard.leader.service import declared_dead
 from shardforge.shard.oracle.authority import LEASE_SECONDS
-from shardforge.shard.oracle.messages import Join, Leave, Renew
 from shardforge.shard.services import ShardServices
 from shardforge.txn.snapshots import Snapshots
 

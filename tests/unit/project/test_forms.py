@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from typing import get_args
 
 import msgspec
 import pytest
 
 from shardforge.node.reports import AddressBook, NodeReport
-from shardforge.shard import previous
+from shardforge.shard import previous, wire
+from shardforge.shard.leader import messages
 from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of
 
@@ -26,6 +28,11 @@ def test_every_form_of_the_previous_release_has_only_grown() -> None:
 def test_a_method_says_whether_the_previous_release_lacks_it() -> None:
     wrong = [name for name, one in methods().items() if (one.since > OLDEST) == (f"method {name}" in PREVIOUS)]
     assert not wrong, "see `Method.since`"
+
+
+def test_every_call_and_answer_stands_in_its_union() -> None:
+    kinds = {one for one in vars(messages).values() if hasattr(one, "__struct_config__") and isinstance(one, type)}
+    assert {one for one in kinds if one.__struct_config__.tag} == {*get_args(wire.AnyCall), *get_args(wire.AnyAnswer)}
 
 
 def message(*fields: tuple[object, ...], tag: int = 1) -> object:

@@ -24,7 +24,7 @@ from shardforge.shard.command import Clear, Command, Ingest, Link, Outcome, Piec
 from shardforge.shard.leader.endings import STEP
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import DONE, Answer, Granted, Order, Prewrite, Stream, Unmark
+from shardforge.shard.leader.messages import DONE, Done, Granted, Order, Prewrite, Stream, Unmark
 from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
 from shardforge.shard.leader.recovery import add_in_steps
 from shardforge.shard.reader import PLACE_BYTES
@@ -52,7 +52,7 @@ async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, 
         await (leader.leaders.clock.sleep(POLL_SECONDS) if other is None else leader.wait_for(other))
 
 
-async def stream(leader: Leader, call: Stream) -> Answer:
+async def stream(leader: Leader, call: Stream) -> Granted:
     """See `Stream`."""
     txn, keys = call.txn, [key for key, _ in call.writes]
     holder = leader.holder(txn)
@@ -128,7 +128,7 @@ def _large_mark(holder: Holder) -> PendingCommit:
     return commit
 
 
-async def unmark(leader: Leader, call: Unmark) -> Answer:
+async def unmark(leader: Leader, call: Unmark) -> Done:
     """See `Unmark`."""
     holder = leader.holder(call.txn)
     await leader.idle(call.txn)
@@ -165,7 +165,7 @@ async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommi
     leader.pending.close(commit)
 
 
-async def order(leader: Leader, call: Order) -> Answer:
+async def order(leader: Leader, call: Order) -> Done:
     """See `Order`."""
     command: Any = call.command
     if isinstance(command, Clear):

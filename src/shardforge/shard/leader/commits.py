@@ -20,9 +20,9 @@ from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_lo
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import (
     DONE,
-    Answer,
     Decide,
     Decided,
+    Done,
     Inquire,
     OnePhaseCommit,
     Prewrite,
@@ -92,7 +92,7 @@ def try_commit(
     return timestamp
 
 
-async def one_phase_commit(leader: Leader, call: OnePhaseCommit) -> Answer:
+async def one_phase_commit(leader: Leader, call: OnePhaseCommit) -> Decided:
     """See `OnePhaseCommit`."""
     known = await _earlier_decision(leader, call.txn, call.anchor) if call.txn in leader.late else None
     if known is not None:
@@ -107,7 +107,7 @@ async def one_phase_commit(leader: Leader, call: OnePhaseCommit) -> Answer:
         raise
 
 
-async def prewrite(leader: Leader, call: Prewrite) -> Answer:
+async def prewrite(leader: Leader, call: Prewrite) -> Done:
     """See `Prewrite`."""
     holder = leader.holder(call.txn)
     if call.writes:
@@ -148,7 +148,7 @@ async def _mark(
         await leader.log(Prepare(txn, Timestamp(0), commit.floor, leader.term, anchor, writes), holder)
 
 
-async def decide(leader: Leader, call: Decide) -> Answer:
+async def decide(leader: Leader, call: Decide) -> Decided:
     """See `Decide`."""
     known = await _earlier_decision(leader, call.txn, call.anchor) if call.txn in leader.late else None
     if known is not None:
@@ -166,7 +166,7 @@ def _refuse(holder: Holder, error: DatabaseError) -> None:
         holder.refusal = error
 
 
-async def _decide(leader: Leader, holder: Holder, call: OnePhaseCommit | Decide, timestamp: Timestamp) -> Answer:
+async def _decide(leader: Leader, holder: Holder, call: OnePhaseCommit | Decide, timestamp: Timestamp) -> Decided:
     txn, anchor = call.txn, call.anchor
     if call.reads is not None:
         await check_reads(leader, txn, call.reads, timestamp)
@@ -197,7 +197,7 @@ async def _earlier_decision(leader: Leader, txn: TxnId, anchor: bytes) -> Decide
     return None if record is None else Decided(record.timestamp)
 
 
-async def inquire(leader: Leader, call: Inquire | Settle) -> Answer:
+async def inquire(leader: Leader, call: Inquire | Settle) -> Decided:
     """See `Inquire` and `Settle`."""
     txn, anchor = call.txn, call.anchor
     aborts = isinstance(call, Settle) or call.abort

@@ -19,7 +19,7 @@ from shardforge.shard.command import Forget, KeyValue, Link, Outcome
 from shardforge.shard.leader.garbage import note_superseded
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_locks
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import DONE, Answer, Finish, ForgetRecords, ListMarked, Marked
+from shardforge.shard.leader.messages import DONE, Done, Finish, ForgetRecords, ListMarked, Marked
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.weights import size_of
 
@@ -36,7 +36,7 @@ def announce(leader: Leader, holder: Holder | None, commit: PendingCommit) -> No
         note_superseded(leader.garbage, holder.writes, holder.locks, commit.timestamp)
 
 
-def finish(leader: Leader, call: Finish) -> Answer | Coroutine[Any, Any, Answer]:
+def finish(leader: Leader, call: Finish) -> Done | Coroutine[Any, Any, Done]:
     """See `Finish`."""
     if call.abandoned:
         leader.late[call.txn] = True
@@ -45,7 +45,7 @@ def finish(leader: Leader, call: Finish) -> Answer | Coroutine[Any, Any, Answer]
     return _finish(leader, call)
 
 
-async def _finish(leader: Leader, call: Finish) -> Answer:
+async def _finish(leader: Leader, call: Finish) -> Done:
     stood = leader.stands(call.txn, call.lock_epoch)
     await asyncio.wait({leader.tasks.spawn(finish_slowly(leader, call.txn, call.timestamp, ahead=call.ahead))})
     leader.check()
@@ -134,12 +134,12 @@ async def _end_mark(leader: Leader, commit: PendingCommit, timestamp: Timestamp,
     commit.keys, commit.files = commit.intents, ()
 
 
-def list_marked(leader: Leader, _call: ListMarked) -> Answer:
+def list_marked(leader: Leader, _call: ListMarked) -> Marked:
     """See `ListMarked`."""
     return Marked(list(leader.pending.commits))
 
 
-def forget_records(leader: Leader, call: ForgetRecords) -> Answer:
+def forget_records(leader: Leader, call: ForgetRecords) -> Done:
     """See `ForgetRecords`."""
     done = partial(_forgotten, leader)
     for txn, anchor in call.records:

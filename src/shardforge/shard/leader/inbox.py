@@ -16,9 +16,6 @@ from shardforge.ports import Network
 from shardforge.scheduler.waiting import settle
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.messages import (
-    METHOD,
-    MOVED,
-    WORKING,
     Answer,
     Call,
     LockFree,
@@ -26,9 +23,8 @@ from shardforge.shard.leader.messages import (
     ReadKeys,
     ScanSpans,
     TxnCall,
-    decode,
-    encode,
 )
+from shardforge.shard.wire import CALLS, METHOD, MOVED, WORKING, decode, encode
 
 PATIENCE_LOOKS: Final = 4
 """A caller is told `Working` after so many looks."""
@@ -52,7 +48,7 @@ class Inbox:
         network.serve(METHOD, self._on_call)
 
     def _on_call(self, sender: NodeId, body: bytes) -> bytes | Awaitable[bytes]:
-        shard, tenure, number, repeated, call = decode(body, of_calls=True)
+        shard, tenure, number, repeated, call = decode(body, CALLS)
         leader, name = self._led.get(shard), (sender, number)
         if leader is not None and repeated and isinstance(call, TxnCall):
             leader.late.setdefault(call.txn, False)
@@ -63,7 +59,7 @@ class Inbox:
             if call is None:
                 return b""  # the caller sends it again
             leader.load.called(sender, _requests_in(call))
-            answer = leader.answer(call)
+            answer = leader.leaders.answer(leader, call)
             if isinstance(answer, Answer):
                 return encode(answer)
             running = self._running[name] = _Running(asyncio.get_running_loop().create_task(_encoded(answer)))
@@ -113,7 +109,7 @@ async def _encoded(answer: Awaitable[Answer]) -> bytes:
         return MOVED
 
 
-def _requests_in(call: Call) -> int:
+def _requests_in(call: Call[Answer]) -> int:
     """The keys that `Leader.count` hears of. Those that no other node has sent count as the leader's own."""
     if isinstance(call, (ReadKeys, LockFree)):
         return len(call.keys)

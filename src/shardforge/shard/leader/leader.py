@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from shardforge.errors import DatabaseError, TransactionError, disk_full
 from shardforge.ids import Timestamp, TxnId, incarnation_of
@@ -25,7 +25,7 @@ from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
 from shardforge.shard.leader.locks import LockStrength, LockTable
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import Answer, Call, Describe, Drawn, Location, MovedError
+from shardforge.shard.leader.messages import Describe, Drawn, Location, MovedError
 from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.lease import Lease
@@ -128,10 +128,6 @@ class Leader(ShardReader):
     def location(self) -> Location:
         """What other processes know of it."""
         return Location(self.descriptor, self.leaders.host.node, self.tenure)
-
-    def answer(self, call: Call) -> Answer | Coroutine[Any, Any, Answer]:
-        """Carry out a call, at once if that needs no waiting."""
-        return self.leaders.answer(self, call)
 
     def check(self) -> None:
         """Raise MovedError if the tenure is over. Whoever has waited asks this."""

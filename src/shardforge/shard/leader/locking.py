@@ -11,7 +11,7 @@ from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import (
     DONE,
-    Answer,
+    Done,
     Drawn,
     Granted,
     LockFree,
@@ -38,12 +38,12 @@ def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
     return holder
 
 
-def lock_free(leader: Leader, call: LockFree) -> Answer:
+def lock_free(leader: Leader, call: LockFree) -> Granted:
     """See `LockFree`."""
     return _take_free(leader, _at_step(leader, call.txn, call.step), call.keys, call.strength)
 
 
-def lock_next(leader: Leader, call: LockNext) -> Answer:
+def lock_next(leader: Leader, call: LockNext) -> Drawn:
     """See `LockNext`."""
     holder = _at_step(leader, call.txn, call.step)
     if holder.drawn is None or holder.drawn[0] != call.step:
@@ -70,7 +70,7 @@ def _take_free(leader: Leader, holder: Holder, keys: Sequence[bytes], strength: 
     return Granted(leader.lock_epoch, rows)
 
 
-def lock_row(leader: Leader, call: LockRow) -> Answer | Coroutine[Any, Any, Answer]:
+def lock_row(leader: Leader, call: LockRow) -> Granted | Coroutine[Any, Any, Granted]:
     """See `LockRow`. Raises 40P01, and 55P03 at the timeout."""
     holder = _at_step(leader, call.txn, call.step)
     newest = leader.try_newest(call.key)
@@ -82,7 +82,7 @@ def lock_row(leader: Leader, call: LockRow) -> Answer | Coroutine[Any, Any, Answ
     return _lock_in_turn(leader, holder, call)
 
 
-async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Answer:
+async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Granted:
     key, strength = call.key, call.strength
     _check_step(leader, holder, call)
     if not leader.take(holder, key, strength, 0):
@@ -127,7 +127,7 @@ async def _instead_of_waiting(leader: Leader, call: LockRow) -> Entry | None:
     return None
 
 
-def unlock(leader: Leader, call: Unlock) -> Answer:
+def unlock(leader: Leader, call: Unlock) -> Done:
     """See `Unlock`."""
     if call.txn not in leader.holders:
         return DONE

@@ -1,29 +1,38 @@
 """The calls that a shard's leader answers, and the answers. In its own process they are passed as they are.
 
-A subclass of `Call` or `Answer` with a tag of its own is a further kind, wherever it is defined.
+Each call names the type of its answer. A new kind takes a free tag, and joins its union in `shard/wire.py`.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Sequence
-from functools import cache, reduce
-from operator import or_
-from typing import Any, Final, TypeAlias
+from collections.abc import Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeAlias, TypeVar
 
 import msgspec
 
-from shardforge.errors import ConsensusError, NetworkError
+from shardforge.errors import ConsensusError
 from shardforge.ids import INFINITY, Bounds, NodeId, ShardId, Timestamp, TxnId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.command import Command, KeyValue
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.ledger import Roster
+from shardforge.shard.oracle.horizon import Horizon
+from shardforge.shard.oracle.timeline import Segment
 from shardforge.storage.engine import Pair
+from shardforge.storage.estimation import Amount
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
 
-METHOD: Final = "shard"
+if TYPE_CHECKING:
+    from shardforge.shard.leader.leader import Leader
+
+A_co = TypeVar("A_co", bound="Answer", covariant=True)
+
+Handled: TypeAlias = "A_co | Coroutine[Any, Any, A_co]"
+"""What a handler returns: the answer, or the work that has to wait for it."""
+Handler: TypeAlias = "Callable[[Leader, Any], Handled[Answer]]"
 
 
 class MovedError(ConsensusError):
@@ -33,29 +42,22 @@ class MovedError(ConsensusError):
         super().__init__("the shard has another leader by now", hint="Try again in a moment.")
 
 
-@cache
-def _decoder(of_calls: bool) -> Callable[[bytes], Any]:
-    kinds = [*Call.__subclasses__(), *TxnCall.__subclasses__()] if of_calls else Answer.__subclasses__()
-    union: Any = reduce(or_, [kind for kind in kinds if kind is not TxnCall])
-    return msgspec.msgpack.Decoder(tuple[int, int, int, bool, union | None] if of_calls else union).decode
-
-
-class _Message(msgspec.Struct, frozen=True, array_like=True):
-    def __init_subclass__(cls) -> None:
-        _decoder.cache_clear()
-
-
-class Call(_Message, frozen=True):
+class Call(msgspec.Struct, Generic[A_co], frozen=True, array_like=True):
     """A call that needs no locks. A new leader answers it during its reclaim."""
 
+    @classmethod
+    def answered_by(cls, handler: Callable[[Leader, Self], Handled[A_co]]) -> tuple[type, Handler]:
+        """Pair this kind with its handler, so that mypy checks what that takes and gives."""
+        return cls, handler
 
-class TxnCall(Call, frozen=True):
+
+class TxnCall(Call[A_co], frozen=True):
     """A call of a living process for one of its transactions."""
 
     txn: TxnId
 
 
-class Answer(_Message, frozen=True):
+class Answer(msgspec.Struct, frozen=True, array_like=True):
     """An answer. A refusal is a DatabaseError."""
 
 
@@ -85,7 +87,7 @@ class Location(msgspec.Struct, frozen=True, array_like=True):
 # ---- read ----------------------------------------------------------------------------------------
 
 
-class ReadKeys(Call, frozen=True, tag=1):
+class ReadKeys(Call["Found"], frozen=True, tag=1):
     """Asks for the version of each key at a timestamp. INFINITY asks for the newest."""
 
     keys: Sequence[bytes]
@@ -100,7 +102,7 @@ class Found(Answer, frozen=True, tag=103):
     """The read index: a replica that has applied this entry has every commit up to the timestamp. 0: there is none."""
 
 
-class ScanSpans(Call, frozen=True, tag=2):
+class ScanSpans(Call["Scanned"], frozen=True, tag=2):
     """Asks for up to `most` rows of each span, and `rows_max` in all. Rows that fail the filter may be left out."""
 
     spans: Sequence[Bounds]
@@ -118,7 +120,7 @@ class Scanned(Answer, frozen=True, tag=104):
     index: int
 
 
-class ScanPastDamage(Call, frozen=True, tag=23):
+class ScanPastDamage(Call["Salvaged"], frozen=True, tag=23):
     """Asks for the first rows of a span, up to and past the first gap that damaged files have left."""
 
     start: bytes
@@ -132,7 +134,7 @@ class Salvaged(Answer, frozen=True, tag=113):
     reached: bytes
 
 
-class IntentsIn(TxnCall, frozen=True, tag=3):
+class IntentsIn(TxnCall["Intents"], frozen=True, tag=3):
     """Asks for what a large transaction has streamed into a span."""
 
     lock_epoch: Timestamp
@@ -141,7 +143,7 @@ class IntentsIn(TxnCall, frozen=True, tag=3):
     reverse: bool
 
 
-class IntentsOn(TxnCall, frozen=True, tag=22):
+class IntentsOn(TxnCall["Intents"], frozen=True, tag=22):
     """Asks for what it has streamed to keys. The answer has the first ones, and no bounds."""
 
     keys: Sequence[bytes]
@@ -155,7 +157,7 @@ class Intents(Answer, frozen=True, tag=105):
     values: dict[bytes, bytes | None]
 
 
-class VersionsIn(Call, frozen=True, tag=4):
+class VersionsIn(Call["Versions"], frozen=True, tag=4):
     """Asks for the applied versions of a span with timestamps in (since, until]."""
 
     start: bytes
@@ -172,7 +174,7 @@ class Versions(Answer, frozen=True, tag=106):
     resume: bytes
 
 
-class ReadChanges(Call, frozen=True, tag=41):
+class ReadChanges(Call["Changed"], frozen=True, tag=41):
     """Asks for the value of each key before and after its commit at a timestamp."""
 
     commits: Sequence[tuple[Timestamp, bytes]]
@@ -184,7 +186,7 @@ class Changed(Answer, frozen=True, tag=141):
     values: Sequence[tuple[bytes | None, bytes | None]]
 
 
-class LandmarksIn(Call, frozen=True, tag=42):
+class LandmarksIn(Call["Landmarks"], frozen=True, tag=42):
     """Asks for keys that lie about evenly in the shard's part of a span, by the indexes of its files."""
 
     start: bytes
@@ -197,7 +199,7 @@ class Landmarks(Answer, frozen=True, tag=142):
     keys: Sequence[bytes]
 
 
-class PairsIn(Call, frozen=True, tag=5):
+class PairsIn(Call["Pairs"], frozen=True, tag=5):
     """Asks for the first pairs of a span of the engine's own keys."""
 
     start: bytes
@@ -209,7 +211,36 @@ class Pairs(Answer, frozen=True, tag=107):
     pairs: Sequence[Pair]
 
 
-class Close(Call, frozen=True, tag=6):
+class ReadPortion(Call["Portion"], frozen=True, tag=50):
+    """Asks for the first pairs of a span of the engine's own keys: `count_max`, or about a megabyte."""
+
+    start: bytes
+    end: bytes
+    count_max: int
+
+
+class Portion(Answer, frozen=True, tag=150):
+    pairs: Sequence[Pair]
+    more: bool
+
+
+class Measure(Call["Measured"], frozen=True, tag=51):
+    """Asks about how much some spans of the shard hold."""
+
+    spans: Sequence[Bounds]
+    remote_filter: bytes
+    """It tells by the key which rows count; empty: all do."""
+    spans_in_all: int
+    """The caller adds up so many spans. Their errors cancel out, so each needs a smaller sample."""
+    enough: int = 0
+    """Unless 0, the smallest sample will do, and the count may stop at so many rows."""
+
+
+class Measured(Answer, frozen=True, tag=151):
+    amount: Amount
+
+
+class Close(Call["ClosedAt"], frozen=True, tag=6):
     """Closes a timestamp that was drawn before. Without `wait`, commits under way may close only an earlier one."""
 
     timestamp: Timestamp
@@ -225,7 +256,7 @@ class ClosedAt(Answer, frozen=True, tag=108):
     index: int
 
 
-class Describe(Call, frozen=True, tag=7):
+class Describe(Call["Description"], frozen=True, tag=7):
     """Asks for a `Description`."""
 
 
@@ -249,7 +280,7 @@ class LockWaitPolicy(enum.IntEnum):
     """A row is not waited for unless its holder may be deleting it."""
 
 
-class LockRow(TxnCall, frozen=True, tag=8):
+class LockRow(TxnCall["Granted"], frozen=True, tag=8):
     """Locks one row. A transaction numbers its `step`s, so that a late one undoes no later one."""
 
     step: int
@@ -260,7 +291,7 @@ class LockRow(TxnCall, frozen=True, tag=8):
     began_us: int
 
 
-class LockFree(TxnCall, frozen=True, tag=9):
+class LockFree(TxnCall["Granted"], frozen=True, tag=9):
     """Locks those of the rows that need no waiting."""
 
     step: int
@@ -276,7 +307,7 @@ class Granted(Answer, frozen=True, tag=110):
     rows: Sequence[tuple[bool, Entry] | None]
 
 
-class LockNext(TxnCall, frozen=True, tag=24):
+class LockNext(TxnCall["Drawn"], frozen=True, tag=24):
     """Draws a sequence's next value, and locks the key of the new row that gets it. It is new in version 0.4."""
 
     step: int
@@ -292,7 +323,7 @@ class Drawn(Answer, frozen=True, tag=114):
     granted: Granted
 
 
-class Unlock(TxnCall, frozen=True, tag=10):
+class Unlock(TxnCall[Done], frozen=True, tag=10):
     """Weakens locks, or gives them back (None), and ends the transaction's wait."""
 
     step: int
@@ -310,7 +341,7 @@ class Reads(msgspec.Struct, frozen=True, array_like=True):
     spans: list[Bounds]
 
 
-class OnePhaseCommit(TxnCall, frozen=True, tag=11):
+class OnePhaseCommit(TxnCall["Decided"], frozen=True, tag=11):
     """The whole COMMIT of a transaction in one shard: `Prewrite`, a timestamp, and `Decide`."""
 
     lock_epoch: Timestamp
@@ -321,7 +352,7 @@ class OnePhaseCommit(TxnCall, frozen=True, tag=11):
     early: bool
 
 
-class Prewrite(TxnCall, frozen=True, tag=12):
+class Prewrite(TxnCall[Done], frozen=True, tag=12):
     """The first round: marks the writes, and what was streamed. A shard without the anchor replicates intents."""
 
     lock_epoch: Timestamp
@@ -331,7 +362,7 @@ class Prewrite(TxnCall, frozen=True, tag=12):
     """The commit timestamp will be above it."""
 
 
-class Check(TxnCall, frozen=True, tag=13):
+class Check(TxnCall[Done], frozen=True, tag=13):
     """Rule R3: the locks stand, and nothing that was read has changed up to the commit timestamp."""
 
     lock_epoch: Timestamp
@@ -339,7 +370,7 @@ class Check(TxnCall, frozen=True, tag=13):
     reads: Reads | None
 
 
-class Decide(TxnCall, frozen=True, tag=14):
+class Decide(TxnCall["Decided"], frozen=True, tag=14):
     """The second round, in the tenure that has marked the anchor: a `Check`, and then the record."""
 
     lock_epoch: Timestamp
@@ -358,7 +389,7 @@ class Decided(Answer, frozen=True, tag=111):
     """Whether this shard needs no `Finish`."""
 
 
-class Finish(TxnCall, frozen=True, tag=15):
+class Finish(TxnCall[Done], frozen=True, tag=15):
     """The transaction is over: its intents become versions, or go if the timestamp is 0, and its locks are free."""
 
     timestamp: Timestamp
@@ -370,21 +401,21 @@ class Finish(TxnCall, frozen=True, tag=15):
     """Whether a call of the transaction was given up, and may yet arrive."""
 
 
-class Inquire(TxnCall, frozen=True, tag=16):
+class Inquire(TxnCall[Decided], frozen=True, tag=16):
     """A process asks for the decision on its own commit. With `abort` there is one afterwards (rule R5)."""
 
     anchor: bytes
     abort: bool
 
 
-class Settle(Call, frozen=True, tag=17):
+class Settle(Call[Decided], frozen=True, tag=17):
     """Another leader asks for the decision on intents that no process claims. They abort if there is none."""
 
     txn: TxnId
     anchor: bytes
 
 
-class ListMarked(Call, frozen=True, tag=18):
+class ListMarked(Call["Marked"], frozen=True, tag=18):
     """Asks which transactions have marks or intents in the shard."""
 
 
@@ -392,7 +423,7 @@ class Marked(Answer, frozen=True, tag=112):
     txns: Sequence[TxnId]
 
 
-class ForgetRecords(Call, frozen=True, tag=19):
+class ForgetRecords(Call[Done], frozen=True, tag=19):
     """Removes records to which no intent refers any more."""
 
     records: Sequence[tuple[TxnId, bytes]]
@@ -401,7 +432,7 @@ class ForgetRecords(Call, frozen=True, tag=19):
 # ---- load ----------------------------------------------------------------------------------------
 
 
-class Stream(TxnCall, frozen=True, tag=20):
+class Stream(TxnCall[Granted], frozen=True, tag=20):
     """Makes writes of a large transaction intents, without marks. `loaded`: keys of its rows that come in files."""
 
     step: int
@@ -410,14 +441,14 @@ class Stream(TxnCall, frozen=True, tag=20):
     loaded: Sequence[bytes] = ()
 
 
-class Unmark(TxnCall, frozen=True, tag=52):
+class Unmark(TxnCall[Done], frozen=True, tag=52):
     """Takes back an undecided attempt to commit files: they go with the mark, and the streamed intents stay."""
 
     step: int
     lock_epoch: Timestamp
 
 
-class Order(Call, frozen=True, tag=21):
+class Order(Call[Done], frozen=True, tag=21):
     """Orders a command on keys that nobody else uses; with `txn`, only while that has its mark here.
 
     The leader fills in its term. A command that is not applied raises 53100 or `MovedError`.
@@ -429,20 +460,95 @@ class Order(Call, frozen=True, tag=21):
     """It keeps the late pieces of one attempt out of the files of the next."""
 
 
-# ---- bytes ---------------------------------------------------------------------------------------
-
-Envelope: TypeAlias = tuple[ShardId, int, int, bool, Call | None]
-"""The shard, the tenure, the call's number, whether it was sent before, and the call; None follows `Working`."""
-
-encode: Final[Callable[[Envelope | Answer], bytes]] = msgspec.msgpack.Encoder().encode
-
-MOVED: Final = encode(Moved())
-WORKING: Final = encode(Working())
+# ---- watch ---------------------------------------------------------------------------------------
 
 
-def decode(data: bytes, *, of_calls: bool) -> Any:
-    """An `Envelope`, or an `Answer`. Raises NetworkError 08P01."""
-    try:
-        return _decoder(of_calls)(data)
-    except msgspec.MsgspecError as error:
-        raise NetworkError(f"a message for a shard cannot be read: {error}") from error
+class Pull(Call["Pulled"], frozen=True, tag=40):
+    """Asks for the hints that a subscriber does not have yet. It may be repeated, and may come late."""
+
+    node: NodeId
+    subscriber: int
+    spans: Sequence[Bounds]
+    """In order."""
+    infix: bytes
+    """Only keys that contain it count."""
+    hints_max: int
+    watch: int
+    taken: int
+    """The subscriber has so many hints of that watch."""
+    timestamp: Timestamp
+    marked_max: int | None
+    """None waits for the marks that may end up at or before the timestamp. Else so many of their keys are named."""
+
+
+class Pulled(Answer, frozen=True, tag=140):
+    """The next hints of a watch."""
+
+    watch: int
+    floor: Timestamp
+    """The watch may have missed commits up to here."""
+    hints: Sequence[tuple[Timestamp, bytes]]
+    more: bool
+    closed: Timestamp
+    """No further hint will be at or below it."""
+    marked: Sequence[bytes] | None
+    """None: they are too many."""
+
+
+# ---- the controller, which is the meta shard's leader --------------------------------------------
+
+
+class Allocate(Call["News"], frozen=True, tag=30):
+    """Asks for timestamps above `after`, which may be one that was reserved. INFINITY is whichever is reserved."""
+
+    version: int
+    """The version of the caller's roster."""
+    count: int
+    after: Timestamp = Timestamp(0)
+    segment: Timestamp = INFINITY
+    """The newest segment of the caller's timeline."""
+    reader: NodeId = NodeId(0)
+    shards: Sequence[tuple[ShardId, int]] = ()
+    """Shards whose replicas on the node `reader` will be read, each with its tenure at the controller's process."""
+
+
+class Reserve(Call["News"], frozen=True, tag=31):
+    """Asks for a timestamp that the others come to so much later. There may be none."""
+
+    distance_us: int
+
+
+class Join(Call["News"], frozen=True, tag=32):
+    """Asks for an incarnation in place of the one that the node has, or of 0. So a late copy ends no later run."""
+
+    node: NodeId
+    former: int
+
+
+class Renew(Call["News"], frozen=True, tag=33):
+    """Renews a process's lease, and says from which timestamp on it reads."""
+
+    version: int
+    start: int
+    oldest: Timestamp
+    segment: Timestamp = INFINITY
+    """As in `Allocate`."""
+
+
+class Leave(Call["News"], frozen=True, tag=34):
+    """Says that a process has ended its sessions, or has exited."""
+
+    start: int
+
+
+class News(Answer, frozen=True, tag=130):
+    numbers: Sequence[int]
+    """The timestamps, or the incarnation that was given or renewed. Empty: the call was refused."""
+    last: Timestamp
+    roster: Roster | None
+    """None where the caller has this one."""
+    horizon: Horizon | None = None
+    segments: Sequence[Segment] | None = ()
+    """What the caller's timeline lacks up to `last`; None if the answer does not tell."""
+    indexes: Sequence[int] = ()
+    """The read index of the last timestamp in each of an `Allocate`'s shards; see `Found`. It may be left empty."""

@@ -17,7 +17,6 @@ from shardforge.scheduler.yielding import ROWS, each, preemptible, run_preemptib
 from shardforge.shard.command import KeyValue, intent_at
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.leader.messages import (
-    Answer,
     Changed,
     Close,
     ClosedAt,
@@ -117,7 +116,7 @@ def _small_version(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry | 
         return None
 
 
-def read_keys(leader: Leader, call: ReadKeys) -> Answer | Coroutine[Any, Any, Answer]:
+def read_keys(leader: Leader, call: ReadKeys) -> Found | Coroutine[Any, Any, Found]:
     """See `ReadKeys`."""
     _admit(leader, call.timestamp)
     found: list[Entry] = []
@@ -132,7 +131,7 @@ def read_keys(leader: Leader, call: ReadKeys) -> Answer | Coroutine[Any, Any, An
     return Found(found, _read_index(leader, call.timestamp))
 
 
-async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Answer:
+async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Found:
     found: list[Entry] = []
     size = 0
     for key in call.keys:
@@ -150,13 +149,13 @@ async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Answer:
 # ---- spans ---------------------------------------------------------------------------------------
 
 
-def scan_spans(leader: Leader, call: ScanSpans) -> Answer | Coroutine[Any, Any, Answer]:
+def scan_spans(leader: Leader, call: ScanSpans) -> Scanned | Coroutine[Any, Any, Scanned]:
     """See `ScanSpans`."""
     _admit(leader, call.timestamp)
     return preemptible(_scan_spans(leader, call))
 
 
-async def _scan_spans(leader: Leader, call: ScanSpans) -> Answer:
+async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
     page = _Page(leader, call)
     parts: list[tuple[list[Pair], bytes]] = []
     try:
@@ -242,7 +241,7 @@ class _Page:
             self._walk = None
 
 
-async def scan_past_damage(leader: Leader, call: ScanPastDamage) -> Answer:
+async def scan_past_damage(leader: Leader, call: ScanPastDamage) -> Salvaged:
     """See `ScanPastDamage`."""
     _admit(leader, call.timestamp)
     high, lost = call.end, None
@@ -308,7 +307,7 @@ def _add_intents(leader: Leader, low: bytes, high: bytes, found: dict[TxnId, Val
     return low, high
 
 
-async def intents_in(leader: Leader, call: IntentsIn) -> Answer:
+async def intents_in(leader: Leader, call: IntentsIn) -> Intents:
     """See `IntentsIn`. Raises 40001 where they may have been taken back."""
     found: dict[TxnId, Values] = {call.txn: {}}
     low, high = await run_preemptible(_add_intents, leader, call.start, call.end, found, call.reverse)
@@ -318,7 +317,7 @@ async def intents_in(leader: Leader, call: IntentsIn) -> Answer:
     return Intents(low, high, found[call.txn])
 
 
-async def intents_on(leader: Leader, call: IntentsOn) -> Answer:
+async def intents_on(leader: Leader, call: IntentsOn) -> Intents:
     """See `IntentsOn`. Raises 40001 where they were taken back."""
     return Intents(b"", b"", await run_preemptible(_own_intents, leader, call))
 
@@ -341,7 +340,7 @@ def _own_intents(leader: Leader, call: IntentsOn) -> Values:
 # ---- versions by their time ----------------------------------------------------------------------
 
 
-async def versions_in(leader: Leader, call: VersionsIn) -> Answer:
+async def versions_in(leader: Leader, call: VersionsIn) -> Versions:
     """See `VersionsIn`. The versions of one key come together."""
     _admit(leader, call.since)
     found: list[tuple[bytes, Timestamp]] = []
@@ -355,7 +354,7 @@ async def versions_in(leader: Leader, call: VersionsIn) -> Answer:
     return Versions(found, b"")
 
 
-async def read_changes(leader: Leader, call: ReadChanges) -> Answer:
+async def read_changes(leader: Leader, call: ReadChanges) -> Changed:
     """See `ReadChanges`."""
     values: list[tuple[bytes | None, bytes | None]] = []
     size = 0
@@ -375,7 +374,7 @@ async def read_changes(leader: Leader, call: ReadChanges) -> Answer:
     return Changed(values)
 
 
-async def landmarks_in(leader: Leader, call: LandmarksIn) -> Answer:
+async def landmarks_in(leader: Leader, call: LandmarksIn) -> Landmarks:
     """See `LandmarksIn`."""
     leader.check()
     start, end = max(call.start, leader.descriptor.span.start), min(call.end, leader.descriptor.span.end)
@@ -387,7 +386,7 @@ async def landmarks_in(leader: Leader, call: LandmarksIn) -> Answer:
     return Landmarks([mvcc.key_of(key) for key, _ in slices or []])
 
 
-async def pairs_in(leader: Leader, call: PairsIn) -> Answer:
+async def pairs_in(leader: Leader, call: PairsIn) -> Pairs:
     """See `PairsIn`."""
     leader.check()
     pairs: list[Pair] = await run_preemptible(list, islice(leader.engine.scan(call.start, call.end), call.count_max))
@@ -395,7 +394,7 @@ async def pairs_in(leader: Leader, call: PairsIn) -> Answer:
     return Pairs(pairs)
 
 
-async def close(leader: Leader, call: Close) -> Answer:
+async def close(leader: Leader, call: Close) -> ClosedAt:
     """See `Close`."""
     leader.check()
     leader.oracle.hear(call.timestamp)
@@ -409,6 +408,6 @@ async def close(leader: Leader, call: Close) -> Answer:
     return ClosedAt(leader.closed_below(call.timestamp), leader.replica.applied)
 
 
-def describe(leader: Leader, _call: Describe) -> Answer:
+def describe(leader: Leader, _call: Describe) -> Description:
     """See `Describe`."""
     return Description(leader.replica.members, leader.replica.size_bytes, leader.replica.ledger.collected)

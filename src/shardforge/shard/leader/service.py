@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, TypeVar, cast
 
 from shardforge.errors import TransactionError
 from shardforge.ids import NodeId, ShardId, incarnation_of
@@ -18,7 +18,7 @@ from shardforge.shard.leader import bulk_loads, commits, endings, locking, messa
 from shardforge.shard.leader.garbage import GarbageCollector
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import CommitListener, Leader
-from shardforge.shard.leader.messages import Answer, Call, MovedError, TxnCall
+from shardforge.shard.leader.messages import Answer, Call, Handled, Handler, MovedError, TxnCall
 from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.leader.reads import RemoteFilters
 from shardforge.shard.leader.reclaim import begin_tenure
@@ -29,7 +29,7 @@ from shardforge.shard.replica import Replica
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 
-Handler: TypeAlias = Callable[[Leader, Any], Answer | Coroutine[Any, Any, Answer]]
+A = TypeVar("A", bound=Answer)
 
 
 class Leaders:
@@ -71,47 +71,48 @@ class Leaders:
         self._reshaping: list[ShardId] = []
         self._members: dict[int, NodeId] = {}
         self._stopped = False
-        self._handlers: dict[type[Call], Handler] = {
-            messages.ReadKeys: reads.read_keys,
-            messages.ScanSpans: reads.scan_spans,
-            messages.ScanPastDamage: reads.scan_past_damage,
-            messages.IntentsIn: reads.intents_in,
-            messages.IntentsOn: reads.intents_on,
-            messages.VersionsIn: reads.versions_in,
-            messages.ReadChanges: reads.read_changes,
-            messages.LandmarksIn: reads.landmarks_in,
-            messages.PairsIn: reads.pairs_in,
-            messages.Close: reads.close,
-            messages.Describe: reads.describe,
-            messages.LockRow: locking.lock_row,
-            messages.LockFree: locking.lock_free,
-            messages.LockNext: locking.lock_next,
-            messages.Unlock: locking.unlock,
-            messages.OnePhaseCommit: commits.one_phase_commit,
-            messages.Prewrite: commits.prewrite,
-            messages.Check: validation.check,
-            messages.Decide: commits.decide,
-            messages.Inquire: commits.inquire,
-            messages.Settle: commits.inquire,
-            messages.Finish: endings.finish,
-            messages.ListMarked: endings.list_marked,
-            messages.ForgetRecords: endings.forget_records,
-            messages.Stream: bulk_loads.stream,
-            messages.Unmark: bulk_loads.unmark,
-            messages.Order: bulk_loads.order,
-            stored.ReadPortion: stored.read_portion,
-            stored.Measure: stored.measure,
-        }
+        self._handlers: dict[type, Handler] = {}
+        self.handle(
+            messages.ReadKeys.answered_by(reads.read_keys),
+            messages.ScanSpans.answered_by(reads.scan_spans),
+            messages.ScanPastDamage.answered_by(reads.scan_past_damage),
+            messages.IntentsIn.answered_by(reads.intents_in),
+            messages.IntentsOn.answered_by(reads.intents_on),
+            messages.VersionsIn.answered_by(reads.versions_in),
+            messages.ReadChanges.answered_by(reads.read_changes),
+            messages.LandmarksIn.answered_by(reads.landmarks_in),
+            messages.PairsIn.answered_by(reads.pairs_in),
+            messages.Close.answered_by(reads.close),
+            messages.Describe.answered_by(reads.describe),
+            messages.LockRow.answered_by(locking.lock_row),
+            messages.LockFree.answered_by(locking.lock_free),
+            messages.LockNext.answered_by(locking.lock_next),
+            messages.Unlock.answered_by(locking.unlock),
+            messages.OnePhaseCommit.answered_by(commits.one_phase_commit),
+            messages.Prewrite.answered_by(commits.prewrite),
+            messages.Check.answered_by(validation.check),
+            messages.Decide.answered_by(commits.decide),
+            messages.Inquire.answered_by(commits.inquire),
+            messages.Settle.answered_by(commits.inquire),
+            messages.Finish.answered_by(endings.finish),
+            messages.ListMarked.answered_by(endings.list_marked),
+            messages.ForgetRecords.answered_by(endings.forget_records),
+            messages.Stream.answered_by(bulk_loads.stream),
+            messages.Unmark.answered_by(bulk_loads.unmark),
+            messages.Order.answered_by(bulk_loads.order),
+            messages.ReadPortion.answered_by(stored.read_portion),
+            messages.Measure.answered_by(stored.measure),
+        )
         self.host.listen(self._on_change)
         oracle.listeners.append(self._on_roster)
 
     # ---- calls -----------------------------------------------------------------------------------
 
-    def handle(self, kind: type[Call], handler: Handler) -> None:
-        """Let a handler answer a further kind of call. It is called again after the repair of damage that it meets."""
-        self._handlers[kind] = handler
+    def handle(self, *handlers: tuple[type, Handler]) -> None:
+        """Let handlers answer further kinds of calls. Each is called again after the repair of damage that it meets."""
+        self._handlers.update(handlers)
 
-    def answer(self, leader: Leader, call: Call) -> Answer | Coroutine[Any, Any, Answer]:
+    def answer(self, leader: Leader, call: Call[A]) -> Handled[A]:
         """Carry out a call, at once if that needs no waiting."""
         answer = None
         if self._takes(leader, call):
@@ -119,14 +120,16 @@ class Leaders:
                 answer = self._handlers[type(call)](leader, call)
             except DamageError:
                 answer = None
-        return answer if isinstance(answer, Answer) else self._answer_later(leader, call, answer)
+        return cast("Handled[A]", answer if isinstance(answer, Answer) else self._answer_later(leader, call, answer))
 
-    def _takes(self, leader: Leader, call: Call) -> bool:
+    def _takes(self, leader: Leader, call: Call[Answer]) -> bool:
         if isinstance(call, TxnCall) and not (leader.open and incarnation_of(call.txn) in self.oracle.members):
             return False
         return not leader.over and leader.lease.held()
 
-    async def _answer_later(self, leader: Leader, call: Call, begun: Coroutine[Any, Any, Answer] | None) -> Answer:
+    async def _answer_later(
+        self, leader: Leader, call: Call[Answer], begun: Coroutine[Any, Any, Answer] | None
+    ) -> Answer:
         while True:
             damage: DamageError | None = None
             try:
@@ -146,7 +149,7 @@ class Leaders:
             begun = None
             await leader.replaced(damage)
 
-    async def _admit(self, leader: Leader, call: Call) -> None:
+    async def _admit(self, leader: Leader, call: Call[Answer]) -> None:
         while not self._takes(leader, call):
             leader.check()
             if not isinstance(call, TxnCall) or not leader.lease.held():

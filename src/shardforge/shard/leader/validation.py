@@ -13,7 +13,7 @@ from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.yielding import unbroken, yield_now
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import DONE, Answer, Check, Reads
+from shardforge.shard.leader.messages import DONE, Check, Done, Reads
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 
@@ -21,7 +21,7 @@ CHECKS_A_TURN: Final = 256
 """Keys or spans that are looked at before others run."""
 
 
-async def check(leader: Leader, call: Check) -> Answer:
+async def check(leader: Leader, call: Check) -> Done:
     """See `Check`. Raises 40001."""
     if call.reads is not None:
         await check_reads(leader, call.txn, call.reads, call.timestamp)

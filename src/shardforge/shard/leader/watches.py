@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from itertools import count
 from typing import Final, Protocol, TypeAlias
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import Bounds, NodeId, Timestamp
+from shardforge.ids import NodeId, Timestamp
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import Answer, Call
+from shardforge.shard.leader.messages import Pull, Pulled
 from shardforge.shard.leader.service import Leaders
 
 PAGE_HINTS = 5000
@@ -34,38 +34,6 @@ WAKE: Final = Method("shard.wake", tuple[int, bool, int], bool)
 Hint: TypeAlias = tuple[Timestamp, bytes]
 
 log = logging.getLogger("shardforge.shard")
-
-
-class Pull(Call, frozen=True, tag=40):
-    """Asks for the hints that a subscriber does not have yet. It may be repeated, and may come late."""
-
-    node: NodeId
-    subscriber: int
-    spans: Sequence[Bounds]
-    """In order."""
-    infix: bytes
-    """Only keys that contain it count."""
-    hints_max: int
-    watch: int
-    taken: int
-    """The subscriber has so many hints of that watch."""
-    timestamp: Timestamp
-    marked_max: int | None
-    """None waits for the marks that may end up at or before the timestamp. Else so many of their keys are named."""
-
-
-class Pulled(Answer, frozen=True, tag=140):
-    """The next hints of a watch."""
-
-    watch: int
-    floor: Timestamp
-    """The watch may have missed commits up to here."""
-    hints: Sequence[Hint]
-    more: bool
-    closed: Timestamp
-    """No further hint will be at or below it."""
-    marked: Sequence[bytes] | None
-    """None: they are too many."""
 
 
 class Subscriber(Protocol):
@@ -163,7 +131,7 @@ class Watches:
         self._leaders = leaders
         self._node = leaders.host.node
         self._numbers = count(leaders.clock.wall_us() + 1)  # watches of the node's last run may still be there
-        leaders.handle(Pull, self._on_pull)
+        leaders.handle(Pull.answered_by(self._on_pull))
         leaders.calls.answer(WAKE, self._on_wake)
         leaders.client.listeners.append(self._on_map)
 
@@ -190,7 +158,7 @@ class Watches:
             subscriber.wake(call[2])
         return subscriber is not None
 
-    async def _on_pull(self, leader: Leader, call: Pull) -> Answer:
+    async def _on_pull(self, leader: Leader, call: Pull) -> Pulled:
         leader.oracle.hear(call.timestamp)  # marks that are set from now on are later
         for commit in _marks(leader, call) if call.marked_max is None else ():
             while leader.pending.commits.get(commit.txn) is commit and commit.hides_from(call.timestamp):

@@ -21,12 +21,11 @@ from shardforge.ports import Clock
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.shard.command import WINDOW_ANCHOR, WINDOW_RECORD, Enrol, Outcome, Window, record_of
 from shardforge.shard.host import Host
-from shardforge.shard.leader.messages import MovedError
+from shardforge.shard.leader.messages import Allocate, Join, Leave, MovedError, News, Renew, Reserve
 from shardforge.shard.lease import Lease
 from shardforge.shard.ledger import Roster
 from shardforge.shard.oracle.cluster_time import JUMP_US, ClusterTime
 from shardforge.shard.oracle.horizon import Horizon, ProtectedTimestamp, holds_in, horizon_of
-from shardforge.shard.oracle.messages import Allocate, Join, Leave, News, Renew, Reserve
 from shardforge.shard.oracle.timeline import Segment, Timeline
 from shardforge.shard.oracle.timeline_records import forgetting, recording, timeline_in
 from shardforge.shard.oracle.timestamps import TimestampOracle

@@ -9,18 +9,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, cast
+from typing import Final
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.client import Shard, ShardClient
 from shardforge.shard.descriptor import META_START
-from shardforge.shard.leader.messages import Call, MovedError
+from shardforge.shard.leader.messages import Allocate, Call, Leave, MovedError, News, Reserve
 from shardforge.shard.ledger import Roster
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.horizon import Horizon
-from shardforge.shard.oracle.messages import Allocate, Leave, News, Reserve
 from shardforge.shard.oracle.timeline import Timeline
 
 UNDER_WAY_MAX: Final = 4
@@ -101,18 +100,18 @@ class Oracle:
             for listener in list(self.listeners):
                 listener()
 
-    async def ask(self, call: Call) -> Sequence[int]:
+    async def ask(self, call: Call[News]) -> Sequence[int]:
         """Call the controller, take over its news, and return their numbers."""
         return (await self._news(call)).numbers
 
-    async def _news(self, call: Call) -> News:
+    async def _news(self, call: Call[News]) -> News:
         news: News | None = None
         if self._authority.term is not None and isinstance(call, Allocate):  # the meta shard's tenure begins with one
             with suppress(MovedError):
                 drawn = self._authority.draw(call)
                 news = drawn if isinstance(drawn, News) else await drawn
         if news is None:
-            news = cast("News", await self._client.ask_at(META_START, call))
+            news = await self._client.ask_at(META_START, call)
         self.hear(news.last)
         if news.segments:
             self.timeline = self.timeline.extended(news.segments)

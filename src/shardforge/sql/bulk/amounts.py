@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.client import Shard, ask_all
-from shardforge.shard.leader.messages import Call
-from shardforge.shard.leader.stored import Measure
+from shardforge.shard.leader.messages import Call, Measure
+from shardforge.shard.leader.stored import amount_in
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.remote_filter.terms import Owner, RemoteFilter, encode
 from shardforge.storage.estimation import Amount
@@ -42,7 +42,8 @@ async def amount_in(
             if reader is None or not reader.is_current():
                 calls.append((shard, call))
                 continue
-            found = found.plus(await run_preemptible(call.of, reader.engine, None if space is None else space.owner()))
+            owns = None if space is None else space.owner()
+            found = found.plus(await run_preemptible(amount_in, reader.engine, call, owns))
             if 0 < enough <= found.rows:
                 return found
         spans = []

@@ -17,8 +17,7 @@ import msgspec
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, Bounds, Timestamp
 from shardforge.shard.client import Shard
-from shardforge.shard.leader.messages import Close, MovedError
-from shardforge.shard.leader.stored import Portion, ReadPortion
+from shardforge.shard.leader.messages import Close, MovedError, Portion, ReadPortion
 from shardforge.sql.bulk.amounts import amount_in, by_shard
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy
 from shardforge.sql.bulk.workers import Work

@@ -17,8 +17,7 @@ from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.client import Shard
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
-from shardforge.shard.leader.messages import Close, Describe, MovedError
-from shardforge.shard.leader.stored import Portion, ReadPortion
+from shardforge.shard.leader.messages import Close, Describe, MovedError, Portion, ReadPortion
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 from shardforge.txn.coordinator import Coordinator

@@ -1,0 +1,50 @@
+"""Calls to leaders and their answers as bytes. Only the kinds in these unions can be read."""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias, TypeVar
+
+import msgspec
+
+from shardforge.errors import NetworkError
+from shardforge.ids import ShardId
+from shardforge.shard.leader import messages as m
+
+T = TypeVar("T")
+
+METHOD: Final = "shard"
+
+AnyCall: TypeAlias = (
+    m.ReadKeys | m.ScanSpans | m.ScanPastDamage | m.IntentsIn | m.IntentsOn | m.VersionsIn | m.ReadChanges
+    | m.LandmarksIn | m.PairsIn | m.ReadPortion | m.Measure | m.Close | m.Describe
+    | m.LockRow | m.LockFree | m.LockNext | m.Unlock
+    | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
+    | m.ListMarked | m.ForgetRecords
+    | m.Stream | m.Unmark | m.Order | m.Pull
+    | m.Allocate | m.Reserve | m.Join | m.Renew | m.Leave
+)  # fmt: skip
+AnyAnswer: TypeAlias = (
+    m.Done | m.Moved | m.Working
+    | m.Found | m.Scanned | m.Salvaged | m.Intents | m.Versions | m.Changed | m.Landmarks | m.Pairs
+    | m.Portion | m.Measured | m.ClosedAt | m.Description
+    | m.Granted | m.Drawn | m.Decided | m.Marked
+    | m.Pulled | m.News
+)  # fmt: skip
+
+Envelope: TypeAlias = tuple[ShardId, int, int, bool, AnyCall | None]
+"""The shard, the tenure, the call's number, whether it was sent before, and the call; None follows `Working`."""
+
+CALLS: Final[msgspec.msgpack.Decoder[Envelope]] = msgspec.msgpack.Decoder(Envelope)
+ANSWERS: Final[msgspec.msgpack.Decoder[m.Answer]] = msgspec.msgpack.Decoder(AnyAnswer)
+encode: Final = msgspec.msgpack.Encoder().encode
+
+MOVED: Final = encode(m.Moved())
+WORKING: Final = encode(m.Working())
+
+
+def decode(data: bytes, decoder: msgspec.msgpack.Decoder[T]) -> T:
+    """The message in some bytes. Raises NetworkError 08P01."""
+    try:
+        return decoder.decode(data)
+    except msgspec.MsgspecError as error:
+        raise NetworkError(f"a message for a shard cannot be read: {error}") from error
