@@ -75,7 +75,7 @@ COMPILED: Final = {
     "storage.wal": "format index log",
     "telemetry": "counters statement_tallies",
     "txn": (
-        "commit conditional_locks coordinator membership newest point_reads row_locks rows scan snapshots spans "
+        "commit conditional_locks coordinator membership newest point_reads reader row_locks rows scan snapshots spans "
         "states transaction writes"
     ),
     "txn.past": "store",

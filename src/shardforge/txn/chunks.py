@@ -17,7 +17,7 @@ from shardforge.txn.scan import CHUNK_MAX, Chunk, Scan
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
-    from shardforge.txn.transaction import Transaction
+    from shardforge.txn.reader import Reader
 
 KEYS_A_TURN = 1024
 """Keys that are counted before others run."""
@@ -32,19 +32,19 @@ async def chunks_of(scan: Scan, size: int) -> AsyncGenerator[Chunk, None]:
 
 
 async def count_spans(
-    transaction: Transaction, coordinator: Coordinator, spans: Sequence[tuple[bytes, bytes]]
+    view: Reader, coordinator: Coordinator, spans: Sequence[tuple[bytes, bytes]]
 ) -> AsyncGenerator[int, None]:
     """How many rows there are in the spans, portion by portion. Their bounds are prefixes of keys.
 
     Of shards that are read here, only keys are read.
     """
-    timestamp = await transaction.read_timestamp()
+    timestamp = await view.read_timestamp()
     coordinator.snapshots.pin(timestamp)
     try:
         for start, end in spans:
-            written = transaction.writes.touches(start, end)
+            written = view.writes.touches(start, end)
             parts = coordinator.router.shards_of(start, end)
-            alone = transaction.reads is None and transaction.streamed is None and not written
+            alone = view.reads is None and view.streamed is None and not written
             reader = parts[0][0].reader(timestamp) if alone and len(parts) == 1 else None
             if reader is not None and not reader.pending.commits:
                 with suppress(DamageError):  # `scan` knows what to do
@@ -52,7 +52,7 @@ async def count_spans(
                     if counted is not None:
                         yield counted
                         continue
-            async with aclosing(transaction.scan_spans([(start, end)])) as chunks:
+            async with aclosing(view.scan_spans([(start, end)])) as chunks:
                 async for chunk in chunks:
                     yield len(chunk)
     finally:

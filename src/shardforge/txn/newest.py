@@ -7,23 +7,23 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardforge.ids import INFINITY, Bounds, Timestamp, TxnId
+from shardforge.ids import INFINITY, Bounds, Timestamp
 from shardforge.scheduler.yielding import ROWS, DeclinedError, yield_point
 from shardforge.shard.client import Shard
 from shardforge.shard.leader.messages import ReadKeys
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.reader import Reader
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.rows import Isolation
 from shardforge.txn.scan import UNLIMITED, Scan
 from shardforge.txn.transaction import Definitions, Transaction
 
 
-class Newest(Transaction):
+class Newest(Reader):
     """The view of such statements of one session. It holds nothing, so nobody need end it."""
 
     def __init__(self, coordinator: Coordinator) -> None:
-        super().__init__(coordinator, TxnId(0), Isolation.READ_COMMITTED, read_only=True)
+        super().__init__(coordinator)
         self._within: Transaction | None = None
         self._no_writes = self.writes
         self.missing: bytes | None = None
@@ -116,15 +116,19 @@ class Fetch:
         self._view.fetched = None
 
 
-class Latest(Transaction):
+class Latest(Reader):
     """The view of a statement that reads one key. It needs no snapshot, even if it waits."""
 
     def __init__(self, coordinator: Coordinator, within: Transaction | None, definitions: Definitions) -> None:
         """`within`: its transaction, which `sees_newest`."""
-        super().__init__(coordinator, TxnId(0), Isolation.READ_COMMITTED, read_only=True)
+        super().__init__(coordinator)
         self.definitions = definitions
         if within is not None:
             self.writes = within.writes
+
+    async def read_timestamp(self) -> Timestamp:
+        """Decline: one key needs none."""
+        raise DeclinedError
 
     async def get(self, key: bytes) -> bytes | None:
         """The transaction's own write, or else the newest committed value."""
@@ -132,7 +136,7 @@ class Latest(Transaction):
         if seen:
             return own
         newest = await self._coordinator.newest(key)
-        if self.definitions is not None and self.definitions.is_marked():
+        if self.definitions.is_marked():
             await self.definitions.catch_up()
         return newest[1]
 

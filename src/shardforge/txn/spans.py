@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.chunks import frozen
@@ -32,6 +32,7 @@ from shardforge.txn.scan import CHUNK_MAX, Chunk, Scan
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
+    from shardforge.txn.reader import Reader
     from shardforge.txn.transaction import Transaction
 
 _KEY: Final = itemgetter(0)
@@ -40,11 +41,11 @@ SEEK_STEPS: Final = 8
 
 
 class SpanScan(Scan):
-    """See `Scan`. It reads at the snapshot that its transaction has when it is first asked."""
+    """See `Scan`. It reads at the snapshot that its reader has when it is first asked."""
 
     def __init__(
         self,
-        transaction: Transaction,
+        view: Reader,
         coordinator: Coordinator,
         spans: list[Bounds],
         most: int,
@@ -52,7 +53,7 @@ class SpanScan(Scan):
         remote_filter: RemoteFilter | None,
     ) -> None:
         super().__init__(spans, most, reverse)
-        self._transaction = transaction
+        self._view = view
         self._coordinator = coordinator
         self._remote_filter = remote_filter
         self._timestamp = Timestamp(0)
@@ -83,7 +84,7 @@ class SpanScan(Scan):
     async def next(self, goal: int) -> Chunk | None:
         versions = self._begun
         if versions is None:
-            self._timestamp = self._transaction.snapshot or await self._transaction.read_timestamp()
+            self._timestamp = self._view.snapshot or await self._view.read_timestamp()
             self._coordinator.snapshots.pin(self._timestamp)
             versions = self._begun = VersionScan(self._timestamp, self.reverse)
         found: Chunk = []
@@ -129,17 +130,17 @@ class SpanScan(Scan):
         start, end = self.spans[self._number]
         self._first, self._last, self._left, self._shard = start, end, self.most, None
         self._latest = None
-        transaction = self._transaction
-        if transaction.reads is not None:
-            self._noted = transaction.reads.open_span(start, end, reverse=self.reverse)
+        view = self._view
+        if view.reads is not None:
+            self._noted = view.reads.open_span(start, end, reverse=self.reverse)
         # It may yield, so it comes before any look at shards.
-        self._own = frozen(transaction.writes.in_span(start, end)) if transaction.writes.values else ()
+        self._own = frozen(view.writes.in_span(start, end)) if view.writes.values else ()
 
     # ---- the next part ---------------------------------------------------------------------------
 
     def _begin_part(self) -> Shard | None:
         """Begin the next part; None if the transaction's intents have to be asked for."""
-        if self._transaction.streamed is not None:
+        if self._view.streamed is not None:
             return None
         start, end = self._with_few_own()
         shard, low, high = self._coordinator.router.part(start, end, reverse=self.reverse)
@@ -147,7 +148,7 @@ class SpanScan(Scan):
         return shard
 
     async def _begin_streamed(self) -> None:
-        transaction, (start, end) = self._transaction, self._with_few_own()
+        transaction, (start, end) = cast("Transaction", self._view), self._with_few_own()
         assert transaction.streamed is not None, "else the part has begun"
         shard, low, high = self._coordinator.router.part(start, end, reverse=self.reverse)
         intents = await transaction.streamed.values_in(transaction, shard, low, high, reverse=self.reverse)
@@ -247,7 +248,7 @@ class SpanScan(Scan):
     # ---- calls to the leader ---------------------------------------------------------------------
 
     async def _ask(self, shard: Shard, found: Chunk, goal: int) -> None:
-        passes_gap = self._transaction.passes_gap
+        passes_gap = self._view.passes_gap
         if passes_gap is not None and not self.reverse:
             past = await shard.ask(ScanPastDamage(self._low, self._high, self._timestamp))
             if past.gap is not None:
@@ -261,7 +262,7 @@ class SpanScan(Scan):
         # A message costs as much as many rows, so pages grow faster than goals do.
         size = min(max(goal, self._page), CHUNK_MAX)
         data = self._remote_filter.data if remote and self._remote_filter is not None else b""
-        if remote and self._transaction.streamed is None and self._number + 1 < len(self.spans):
+        if remote and self._view.streamed is None and self._number + 1 < len(self.spans):
             later = self._later = self._later or LaterSpans(self.spans, self._coordinator.router, self._timestamp)
             numbers = later.of(shard, self._number)
             asked += [self.spans[number] for number in numbers]

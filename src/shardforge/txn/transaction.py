@@ -10,12 +10,12 @@ lock (`blind` writes are index entries, which their row's lock protects).
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError, serialization_failure
-from shardforge.ids import Bounds, NodeId, Timestamp, TxnId
+from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, free_later, takes_long, yield_now, yield_point
 from shardforge.shard.descriptor import META_START
@@ -24,19 +24,14 @@ from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import LockWaitPolicy
 from shardforge.shard.oracle.timeline import Timeline
 from shardforge.storage.newest_cache import Entry
-from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.loaded import Source
-from shardforge.txn.bulk.streamed import Streamed, load, stream
-from shardforge.txn.chunks import chunks_of, count_spans
+from shardforge.txn.bulk.streamed import load, stream
 from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, not_granted, set_back
 from shardforge.txn.point_reads import get_many, try_version, values_at
-from shardforge.txn.remote_filter import RemoteFilter
+from shardforge.txn.reader import Reader
 from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, try_fetch
 from shardforge.txn.rows import HeldLock, Isolation, Locked, ReadSet, WaitPolicy
-from shardforge.txn.scan import CHUNK_MAX, CHUNK_MIN, UNLIMITED, Chunk, Head, Scan, heads
-from shardforge.txn.spans import SpanScan
 from shardforge.txn.states import TxnState, may_follow
-from shardforge.txn.writes import WriteBuffer
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -67,18 +62,16 @@ class Definitions(Protocol):
     async def catch_up(self) -> None: ...
 
 
-class Transaction:
+class Transaction(Reader):
     """A transaction of one session. Not for use by several tasks at once."""
 
     def __init__(self, coordinator: Coordinator, txn: TxnId, isolation: Isolation, *, read_only: bool) -> None:
-        self._coordinator = coordinator
+        super().__init__(coordinator)
         self.id = txn
         self.isolation = isolation
         self.read_only = read_only
         self.writes_temporary = False
         """Whether it writes although it is read-only: its session has seen to it that the tables are temporary."""
-        self.passes_gap: Callable[[Gap], None] | None = None
-        """The callback for missing rows, where the transaction reads past damaged files."""
         self.definitions: Definitions | None = None
         """None where no statement runs in it."""
         self.lock_timeout_ms = 0
@@ -86,8 +79,6 @@ class Transaction:
         """The earlier timestamp that is read at; 0: the present."""
         self.moment: Callable[[Timeline, Timestamp], Timestamp] | None = None
         """What finds `as_of`, until that is known; see `Coordinator.begin_at`."""
-        self.snapshot = Timestamp(0)
-        """The read timestamp; 0 until the next read draws one."""
         self.has_read = False
         """Whether it has ever drawn one."""
         self.has_emitted = False
@@ -98,9 +89,6 @@ class Transaction:
         """Tells the keys of indexes that it has built. They were committed after its snapshot, but by nobody else."""
         self.set_aside = Timestamp(0)
         """The read timestamp that counts again after `as_of_now`."""
-        self.writes = WriteBuffer(coordinator.memory)
-        self.streamed: Streamed | None = None
-        """The writes that the transaction has streamed to its shards, once it is large."""
         self.row_locks = RowLocks(coordinator, txn)
         self.locks = self.row_locks.held
         self.began_us = 0
@@ -269,32 +257,6 @@ class Transaction:
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values of `keys`, in their order."""
         return await get_many(self, self._coordinator.client, keys)
-
-    def open_scan(
-        self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
-    ) -> Scan:
-        """A scan of the spans, own writes included. What does not pass the remote filter may be left out."""
-        return SpanScan(self, self._coordinator, spans, most, reverse, remote_filter)
-
-    async def spans_many(
-        self, spans: list[Bounds], most: int, *, reverse: bool = False, remote_filter: RemoteFilter | None = None
-    ) -> list[Head]:
-        """The first `most` rows of each span, and what is left of it."""
-        return await heads(self.open_scan(spans, most, reverse=reverse, remote_filter=remote_filter))
-
-    def scan(
-        self, start: bytes, end: bytes, *, reverse: bool = False, limit: int | None = None
-    ) -> AsyncGenerator[Chunk, None]:
-        """Chunks of (key, value) of [start, end) in key order, or against it; own writes included."""
-        return chunks_of(self.open_scan([(start, end)], limit or UNLIMITED, reverse=reverse), CHUNK_MIN)
-
-    def scan_spans(self, spans: Sequence[Bounds], *, reverse: bool = False) -> AsyncGenerator[Chunk, None]:
-        """Chunks of (key, value) of one span after the other."""
-        return chunks_of(self.open_scan(list(spans), reverse=reverse), CHUNK_MAX)
-
-    def count(self, spans: Sequence[tuple[bytes, bytes]]) -> AsyncGenerator[int, None]:
-        """How many rows there are in the spans, portion by portion; their bounds are prefixes of keys."""
-        return count_spans(self, self._coordinator, spans)
 
     # ---- locks -----------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import msgspec
+from shardforge.shard.oracle.messages import Allocate, Renew
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD
@@ -21,7 +22,6 @@ from shardforge.rpc.calls import unpack
 from shardforge.shard import command
 from shardforge.shard.leader import messages
 from shardforge.shard.leader.reclaim import LOCK_RECLAIM
-from shardforge.shard.oracle.messages import Allocate, Renew
 from shardforge.shard.peers import decode_frame
 from shardforge.sim.network import RAFT, Parcel
 from shardforge.sql.execute.row_reader import RowReader

@@ -23,6 +23,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.storage.spill import SpillFile, SpillSpace
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 from shardforge.txn.newest import Newest
+from shardforge.txn.reader import Reader
 from shardforge.txn.statement_locks import lock_referenced
 
 Row = tuple[Any, ...]
@@ -208,25 +209,25 @@ class Run:
         "outer",
         "params",
         "planning",
+        "reader",
         "redefined",
         "resumes",
         "seen",
         "seen_max",
         "stops",
         "subqueries",
-        "transaction",
         "written",
     )
 
-    def __init__(self, context: ExecContext, params: Sequence[Any], view: Transaction | None = None) -> None:
+    def __init__(self, context: ExecContext, params: Sequence[Any], view: Reader | None = None) -> None:
         """`view`: what it reads by, if not by the session's transaction."""
-        transaction = context.transaction if view is None else view
-        assert transaction is not None, "a statement runs in a transaction"
+        reader = context.transaction if view is None else view
+        assert reader is not None, "a statement runs in a transaction"
         self.exec = context
         self.eval = context.eval
         self.params = params
         self.outer: dict[ColumnId, Any] = {}
-        self.transaction = transaction
+        self.reader: Reader = reader
         self.memo: dict[Any, Any] = {}
         self.subqueries: dict[Any, Any] = {}
         """As `memo`, for the results of subqueries. These outlast a step of a recursion."""
@@ -261,6 +262,13 @@ class Run:
         """The catalog, where deferred work is done in a transaction whose DDL may have changed its tables."""
         self.planning: Planning | None = None
         """None where no other session can change the statement's definitions."""
+
+    @property
+    def transaction(self) -> Transaction:
+        """The reader of a statement that locks or writes."""
+        reader = self.reader
+        assert isinstance(reader, Transaction), "only queries run without a transaction"
+        return reader
 
     async def replanned(self) -> bool:
         """Whether the statement has another plan for its next snapshot, which is drawn now."""

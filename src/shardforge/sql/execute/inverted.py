@@ -126,7 +126,7 @@ class InvertedReader:
         return {key: None for key, number in counts.items() if number >= count}
 
     def _entries(self, term: Any, run: Run) -> Scan:
-        return run.transaction.open_scan(self._spans(term), reverse=False)
+        return run.reader.open_scan(self._spans(term), reverse=False)
 
     def _spans(self, term: Any) -> list[Bounds]:
         if not term.prefix:
@@ -137,7 +137,7 @@ class InvertedReader:
 async def count_up_to(spans: list[Bounds], run: Run, most: int) -> int:
     """The number of entries in some spans. Counting ends once there are more than `most`."""
     count = 0
-    scan = run.transaction.open_scan(spans, reverse=False)
+    scan = run.reader.open_scan(spans, reverse=False)
     try:
         while count <= most and (chunk := await scan.next(min(most + 1 - count, BATCH_ROWS))) is not None:
             count += len(chunk)

@@ -51,7 +51,7 @@ def entries(reader: AccessReader, run: Run, row: Any = (), remote_filter: Remote
 
 async def present(keys: list[bytes], run: Run) -> Pairs:
     """The pairs under those of the keys that have a value."""
-    values = await run.transaction.get_many(keys)
+    values = await run.reader.get_many(keys)
     return [(key, value) for key, value in zip(keys, values, strict=False) if value is not None]
 
 
@@ -132,7 +132,7 @@ class Spans(Cursor):
     def __init__(
         self, run: Run, spans: list[Bounds], reverse: bool = False, remote_filter: RemoteFilter | None = None
     ) -> None:
-        self._scan = run.transaction.open_scan(spans, reverse=reverse, remote_filter=remote_filter)
+        self._scan = run.reader.open_scan(spans, reverse=reverse, remote_filter=remote_filter)
         self._pace = Pace()
 
     async def next(self, goal: int) -> list[Row] | None:
@@ -187,7 +187,7 @@ class Merged(Cursor):
         self._most = max(min(max(size // count + 1, 2 * self._most), MERGED_MAX // count), 1)
         numbers, self._drained = self._drained, []
         spans = [rest for rest in [self._rests[number] for number in numbers] if rest is not None]
-        heads = await self._run.transaction.spans_many(
+        heads = await self._run.reader.spans_many(
             spans, self._most, reverse=self._reverse, remote_filter=self._remote_filter
         )
         for number, head in zip(numbers, heads, strict=True):

@@ -67,7 +67,7 @@ class ReadAhead:
                 keys.append(self.access.key((), run))
             except QueryError:  # the scan raises it, if it gets so far
                 keys.append(None)
-        values = iter(await run.transaction.get_many([key for key in keys if key is not None]))
+        values = iter(await run.reader.get_many([key for key in keys if key is not None]))
         groups: list[Pairs | None] = []
         for key in keys:
             if key is None:
@@ -91,7 +91,7 @@ class ReadAhead:
                 spans += own
         groups: list[Pairs | None] = [None] * len(rows)
         rests: list[Bounds | None] = [None] * len(rows)
-        heads = await run.transaction.spans_many(spans, most, reverse=self.access.access.reverse)
+        heads = await run.reader.spans_many(spans, most, reverse=self.access.access.reverse)
         for place, head in zip(places, heads, strict=True):
             groups[place], rests[place] = head.pairs, head.rest
         return await self._cursors(groups, rests, run)

@@ -66,12 +66,12 @@ class ReferringRows:
     async def _newest(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> list[bytes]:
         """Referring rows in the newest state, whatever the transaction's snapshot shows."""
         reader = run.exec.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
-        own = run.transaction
+        own = run.reader
         try:
-            run.transaction = reader
+            run.reader = reader
             return await self._candidates(keys, wanted, run)
         finally:
-            run.transaction = own
+            run.reader = own
             await reader.rollback()
 
     async def _candidates(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> list[bytes]:

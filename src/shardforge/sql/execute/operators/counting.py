@@ -29,7 +29,7 @@ class CountRows(Operator):
         access, usage = self._scan.access, run.exec.usage
         usage.of(access.used).scans += 1
         total = 0
-        async with aclosing(run.transaction.count(access.spans((), run))) as counts:
+        async with aclosing(run.reader.count(access.spans((), run))) as counts:
             async for count in counts:
                 total += count
                 run.see(count)

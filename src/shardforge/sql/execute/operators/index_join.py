@@ -159,7 +159,7 @@ class _LookUps(Cursor):
             met = await self._have_partners(lefts, spans, owners)
             return [row for row, has in zip(lefts, met, strict=True) if has is not join.keeps_alone]
         self._lefts, self._done, self._owners = lefts, 0, owners
-        self._scan = run.transaction.open_scan(
+        self._scan = run.reader.open_scan(
             spans, reverse=reader.access.reverse, remote_filter=join.right.remote_filter(run)
         )
         return []
@@ -196,7 +196,7 @@ class _LookUps(Cursor):
         right, test, remote_filter = join.right, join.test, join.right.remote_filter(run)
         met, most = [False] * len(lefts), 1
         while spans:
-            heads = await run.transaction.spans_many(
+            heads = await run.reader.spans_many(
                 spans, most, reverse=right.access.access.reverse, remote_filter=remote_filter
             )
             rows = await right.rows_of_entries([entry for head in heads for entry in head.pairs], run)

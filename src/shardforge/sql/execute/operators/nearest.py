@@ -83,11 +83,11 @@ class NearestRows(Operator):
         ]
         row_keys: list[bytes] = []
         for (start, end), reverse in spans:
-            scan = run.transaction.scan(start, end, reverse=reverse, limit=-(-count // len(spans)))
+            scan = run.reader.scan(start, end, reverse=reverse, limit=-(-count // len(spans)))
             async with aclosing(scan) as chunks:
                 async for chunk in chunks:
                     row_keys += [value for _, value in chunk]
-        stored = await run.transaction.get_many(row_keys)
+        stored = await run.reader.get_many(row_keys)
         found = [(key, value) for key, value in zip(row_keys, stored, strict=True) if value is not None]
         distances = [self._distance(row, run) for row in self._whole.rows(found, run)]
         return [math.inf if distance != distance else distance for distance in distances]

@@ -59,7 +59,7 @@ class VectorRows(Operator):
 
     async def rows(self, keys: list[bytes], run: Run) -> list[Row]:
         """The rows under some keys that the transaction sees, and that pass."""
-        stored = await run.transaction.get_many(keys)
+        stored = await run.reader.get_many(keys)
         found = [(key, value) for key, value in zip(keys, stored, strict=True) if value is not None]
         run.exec.usage.of(self._index).rows_read += len(found)
         rows = self._reader.rows(found)

@@ -149,7 +149,7 @@ class TableScanOperator(Operator):
             return ready
         remote_filter = self.remote_filter(run, None if goal >= ALL_ROWS else goal)
         found = pairs(self.access, run, (), remote_filter, fetches=self.fetches)
-        writes = run.transaction.writes
+        writes = run.reader.writes
         if self._in_any_order and writes.values and has_own(writes, self.access.spans((), run)):
             return OwnLast(found, writes)
         return found
@@ -198,7 +198,7 @@ class _OneRow(Cursor):
         key = scan.access.key((), run)
         if key is None:
             return None
-        value = await run.transaction.get(key)
+        value = await run.reader.get(key)
         counts = run.exec.usage.of(scan.access.used)
         counts.scans += 1
         if value is None:
