@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
 
 
-def amount_in(engine: Engine, call: Measure, owns: Owns) -> Amount:
+def stored_amount(engine: Engine, call: Measure, owns: Owns) -> Amount:
     """The amount that a call asks for. It yields."""
     found = Amount(0, 0, 0)
     for start, end in call.spans:
@@ -37,7 +37,7 @@ async def measure(leader: Leader, call: Measure) -> Measured:
     """See `Measure`."""
     passes = leader.leaders.remote_filters(call.remote_filter) if call.remote_filter else None
     amount = await run_preemptible(
-        amount_in, leader.engine, call, None if passes is None else lambda key: passes(key, b"")
+        stored_amount, leader.engine, call, None if passes is None else lambda key: passes(key, b"")
     )
     leader.check()
     return Measured(amount)

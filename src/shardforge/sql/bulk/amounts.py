@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.client import Shard, ask_all
-from shardforge.shard.leader.messages import Call, Measure
-from shardforge.shard.leader.stored import amount_in
+from shardforge.shard.leader.messages import Measure
+from shardforge.shard.leader.stored import stored_amount
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.remote_filter.terms import Owner, RemoteFilter, encode
 from shardforge.storage.estimation import Amount
@@ -35,7 +35,7 @@ async def amount_in(
     while spans:
         shards = by_shard(coordinator, spans)
         count = sum(map(len, shards.values()))
-        calls: list[tuple[Shard, Call]] = []
+        calls: list[tuple[Shard, Measure]] = []
         for shard, parts in shards.items():
             call = Measure(parts, owned, count, enough)
             reader = shard.copy if isinstance(shard, FollowedShard) else shard.leader
@@ -43,7 +43,7 @@ async def amount_in(
                 calls.append((shard, call))
                 continue
             owns = None if space is None else space.owner()
-            found = found.plus(await run_preemptible(amount_in, reader.engine, call, owns))
+            found = found.plus(await run_preemptible(stored_amount, reader.engine, call, owns))
             if 0 < enough <= found.rows:
                 return found
         spans = []
