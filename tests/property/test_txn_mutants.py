@@ -25,6 +25,7 @@ from shardforge.shard.command import (
     record_of,
 )
 from shardforge.shard.leader.locks import LockTable
+from shardforge.shard.leader.verdicts import ABORTED
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
@@ -213,7 +214,7 @@ def a_lost_answer_counts_as_a_refusal(monkeypatch):
     """R5: the entry may have been applied."""
 
     async def aborted(_self):
-        return 0
+        return ABORTED
 
     monkeypatch.setattr(CommitProcess, "_applied_here", aborted)
 

@@ -177,11 +177,11 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "late calls are served": (
         scenes.a_commit_comes_again_to_the_same_tenure,
-        mutated(Leader.holder, "self.late.get(txn)", "False"),
+        mutated(Leader.holder, "txn in self.ended", "False"),
     ),
     "refusals are believed": (
         scenes.a_commit_loses_its_answer_and_then_its_locks,
-        mutated(CommitProcess._decide, "  decided = None", "  return None"),
+        mutated(CommitProcess._decide, "  decided = None", "  return RETRY"),
     ),
     "no record of aborts": (
         scenes.a_decision_comes_after_its_intents_were_dropped,

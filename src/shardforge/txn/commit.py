@@ -39,6 +39,7 @@ from shardforge.shard.leader.messages import (
     Reads,
 )
 from shardforge.shard.leader.validation import CHECKS_A_TURN
+from shardforge.shard.leader.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command, largest_value
 from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import stream
@@ -54,8 +55,6 @@ LARGE: Final = 4_000
 """A transaction with more writes streams them, and so lets others run."""
 READS_A_CALL: Final = 2_000
 AGAIN_SECONDS: Final = 0.2
-
-_ABORTED: Final = Timestamp(0)
 
 _log = logging.getLogger("shardforge.txn")
 
@@ -88,12 +87,12 @@ class CommitProcess:
         self._anchor = b""
         """The written key beside which the record is. It is chosen once."""
         self._leader: Leader | None = None
-        self._timestamp = _ABORTED
+        self._timestamp = Timestamp(0)
         """The timestamp of an entry without a record; see `try_commit`."""
         self._recorded = False
         self._prepared = False
         """Whether a shard may have intents."""
-        self._reserved = _ABORTED
+        self._reserved = Timestamp(0)
 
     def begin(self) -> None:
         """Begin to commit."""
@@ -144,11 +143,11 @@ class CommitProcess:
         assert leader is not None, "it has ordered the entry"
         if outcome is Outcome.APPLIED and not leader.over:
             self._coordinator.forget(self._transaction)
-            self._decided(self._timestamp)
+            self._decided(Committed(self._timestamp))
             self._answer(None)
             return
         if outcome is Outcome.NO_ROOM:
-            _ = self._coordinator.tasks.spawn(self._end(_ABORTED, leader.failure(outcome)))
+            _ = self._coordinator.tasks.spawn(self._end(ABORTED, leader.failure(outcome)))
             return
         leader.leaders.renew(leader)
         _ = self._coordinator.tasks.spawn(self._run())
@@ -178,26 +177,26 @@ class CommitProcess:
         refusal: DatabaseError | None = None
         try:
             try:
-                timestamp = await self._applied_here() if self._timestamp else None
-                while timestamp is None:
+                verdict = await self._applied_here() if self._timestamp else RETRY
+                while isinstance(verdict, Retry):
                     large = self._is_large() or self._transaction.reads is not None
-                    timestamp = await (preemptible(self._attempt()) if large else self._attempt())
+                    verdict = await (preemptible(self._attempt()) if large else self._attempt())
             except DatabaseError as error:
-                timestamp, refusal = _ABORTED, _unreachable(error) if error.sqlstate == "57P03" else error
+                verdict, refusal = ABORTED, _unreachable(error) if error.sqlstate == "57P03" else error
             if refusal is None or refusal.sqlstate != "40003":
-                await self._end(timestamp, refusal)
+                await self._end(verdict, refusal)
         finally:
             if self._transaction.state in (TxnState.COMMITTING, TxnState.MARKING):  # the leaders end what it has left
                 self._coordinator.forget(self._transaction)
             if self._reply is not None:
                 self._answer(None if self._transaction.committed else unknown_outcome())
 
-    async def _attempt(self) -> Timestamp | None:
-        """The commit timestamp; 0 if it is aborted; None if a leader has changed. Raises a refusal."""
+    async def _attempt(self) -> Verdict | Retry:
+        """One attempt. Raises a refusal."""
         transaction, locks = self._transaction, self._transaction.row_locks
         first = transaction.state is TxnState.COMMITTING
         if not first and self._given_up:
-            return _ABORTED
+            return ABORTED
         if first and self._needs_streaming():
             await preemptible(stream(self._coordinator, transaction, everything=True))
         parts = self._parts()
@@ -207,7 +206,7 @@ class CommitProcess:
         if not checks.get(home):
             checks.pop(home, None)
         if any(shard.retired for shard in lock_epochs):  # others may have run amid a large transaction's work
-            return None
+            return RETRY
         if first:
             transaction.become(TxnState.MARKING)
         txn, early = transaction.id, self._is_early(home)
@@ -217,13 +216,13 @@ class CommitProcess:
             )
         self._prepared = True
         timestamp = await self._mark(parts, lock_epochs)
-        if timestamp is None or (checks and not await self._check(checks, lock_epochs, timestamp)):
-            return None
+        if isinstance(timestamp, Retry) or (checks and not await self._check(checks, lock_epochs, timestamp)):
+            return RETRY
         streamed = transaction.streamed
         if streamed is not None and streamed.source is not None:
             staged = await stage(self._coordinator, transaction, streamed, timestamp, list(parts))
             if not staged:
-                return None
+                return RETRY
         return await self._decide(home, Decide(txn, lock_epochs[home], self._anchor, timestamp, reads, early))
 
     def _needs_streaming(self) -> bool:
@@ -265,7 +264,7 @@ class CommitProcess:
                     _portion(checks, shard, snapshot).spans.append((low, high))
         return checks
 
-    async def _mark(self, parts: dict[Shard, list[KeyValue]], lock_epochs: dict[Shard, Timestamp]) -> Timestamp | None:
+    async def _mark(self, parts: dict[Shard, list[KeyValue]], lock_epochs: dict[Shard, Timestamp]) -> Timestamp | Retry:
         """Mark all writes, and only then draw the timestamp (rule R1)."""
         transaction, oracle = self._transaction, self._coordinator.oracle
         streamed = transaction.streamed
@@ -273,7 +272,7 @@ class CommitProcess:
             shards = {shard: lock_epochs[shard] for shard in parts}
             reserved = await announce_loaded(self._coordinator, transaction, streamed, shards)
             if reserved is None:
-                return None
+                return RETRY
             self._reserved = reserved
         floor = Timestamp(max(0, self._reserved - 1))
         marks: list[tuple[Shard, Call]] = [
@@ -281,7 +280,7 @@ class CommitProcess:
             for shard, writes in parts.items()
         ]
         if None in await ask_all(marks):
-            return None
+            return RETRY
         return max(oracle.try_next() or await oracle.next(), self._reserved)
 
     async def _check(
@@ -300,13 +299,13 @@ class CommitProcess:
 
     # ---- the decision ----------------------------------------------------------------------------
 
-    async def _decide(self, home: Shard, call: Call) -> Timestamp | None:
+    async def _decide(self, home: Shard, call: Call) -> Verdict | Retry:
         self._coordinator.membership.check()  # by the roster that came with the timestamp (rule R8)
         if home.retired:
-            return None
+            return RETRY
         if not home.tenure:  # nothing is in doubt while nobody is known to lead
             await self._coordinator.client.ask_at(self._anchor, Describe())
-            return None
+            return RETRY
         decided: Decided | None = None
         failure: DatabaseError | None = None
         try:
@@ -320,7 +319,7 @@ class CommitProcess:
             if error.sqlstate == "57P03":  # the client has waited long enough
                 self._answer(unknown_outcome())
         if decided is not None and not decided.final:
-            self._transaction.timestamp = decided.timestamp or _ABORTED
+            self._transaction.timestamp = decided.timestamp or Timestamp(0)
             self._answer(None)
         if decided is None or not decided.final:
             decided = cast(
@@ -331,9 +330,9 @@ class CommitProcess:
         self._recorded = decided.timestamp is not None
         if failure is not None and not decided.timestamp:
             raise failure
-        return decided.timestamp
+        return RETRY if decided.timestamp is None else verdict_of(decided.timestamp)
 
-    async def _applied_here(self) -> Timestamp | None:
+    async def _applied_here(self) -> Verdict | Retry:
         """Whether an entry without a record was applied: no other commit has its timestamp."""
         timestamp, snapshots = self._timestamp, self._coordinator.snapshots
         snapshots.pin(timestamp)
@@ -341,7 +340,7 @@ class CommitProcess:
             found: Found = await self._insist(ReadKeys((self._anchor,), timestamp))
         finally:
             snapshots.unpin(timestamp)
-        return timestamp if found.versions[0][0] == timestamp else None
+        return Committed(timestamp) if found.versions[0][0] == timestamp else RETRY
 
     async def _insist(self, call: Call) -> Any:
         """Ask the anchor's leader. While there is none the client gets 40003, and the question stays. Raises 40003."""
@@ -354,27 +353,27 @@ class CommitProcess:
                 self._answer(unknown_outcome())
             await asyncio.sleep(AGAIN_SECONDS)
 
-    async def _end(self, timestamp: Timestamp, refusal: DatabaseError | None) -> None:
+    async def _end(self, verdict: Verdict, refusal: DatabaseError | None) -> None:
         """Free the locks, and then answer: NOWAIT and SKIP LOCKED must not meet them after the answer."""
         coordinator, transaction = self._coordinator, self._transaction
         if self._recorded:
             coordinator.records.add(
                 transaction.id, self._anchor, transaction.row_locks.shards if self._prepared else ()
             )
-        if not timestamp and transaction.timestamp:
+        if verdict is ABORTED and transaction.timestamp:
             _log.warning("a commit that was answered before a majority had it is lost")
-        ahead = 0 < timestamp == self._reserved
-        await coordinator.finish(transaction, timestamp, ahead=ahead)
+        ahead = isinstance(verdict, Committed) and verdict.timestamp == self._reserved
+        await coordinator.finish(transaction, verdict, ahead=ahead)
         if ahead:  # whoever begins after the answer has to read above it
-            await coordinator.oracle.reach(timestamp)
-        self._decided(timestamp)
-        self._answer(None if timestamp else refusal or lost_locks())
+            await coordinator.oracle.reach(self._reserved)
+        self._decided(verdict)
+        self._answer(None if transaction.committed else refusal or lost_locks())
 
-    def _decided(self, timestamp: Timestamp) -> None:
+    def _decided(self, verdict: Verdict) -> None:
         transaction = self._transaction
-        self._coordinator.oracle.hear(timestamp)
-        transaction.timestamp = timestamp
-        transaction.become(TxnState.COMMITTED if timestamp else TxnState.ENDED)
+        transaction.timestamp = timestamp_of(verdict)
+        self._coordinator.oracle.hear(transaction.timestamp)
+        transaction.become(TxnState.COMMITTED if isinstance(verdict, Committed) else TxnState.ENDED)
         if transaction.on_end is not None:
             transaction.on_end(transaction.committed)
 

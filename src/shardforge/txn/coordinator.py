@@ -23,6 +23,7 @@ from shardforge.shard.leader.endings import try_finish
 from shardforge.shard.leader.leader import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import Describe, Finish, Order, ReadKeys
+from shardforge.shard.leader.verdicts import ABORTED, Verdict, timestamp_of
 from shardforge.shard.leader.waits import LockWaits
 from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.client import Oracle
@@ -245,9 +246,9 @@ class Coordinator:
             free_later(transaction.reads.spans)
 
     async def finish(
-        self, transaction: Transaction, timestamp: Timestamp, *, ahead: bool = False, checked: bool = False
+        self, transaction: Transaction, verdict: Verdict = ABORTED, *, ahead: bool = False, checked: bool = False
     ) -> None:
-        """End a transaction in all its shards; the timestamp 0 aborts it.
+        """End a transaction in all its shards.
 
         `checked`: it wrote nothing, and 40001 is raised unless its locks have stood until now (rule R3).
         """
@@ -259,11 +260,11 @@ class Coordinator:
             here = leader is not None and leader.open and not ahead and not locks.abandoned
             if leader is not None and here and checked:
                 here = leader.lease.held() and leader.stands(txn, lock_epoch)
-            if leader is None or not here or not try_finish(leader, txn, timestamp):
+            if leader is None or not here or not try_finish(leader, txn, verdict):
                 left[shard] = lock_epoch if checked else INFINITY
         if not left:
             return
-        task = self.tasks.spawn(self._finish_by_calls(left, txn, timestamp, ahead, locks.abandoned))
+        task = self.tasks.spawn(self._finish_by_calls(left, txn, timestamp_of(verdict), ahead, locks.abandoned))
         large = transaction.streamed is not None or len(locks.held) > LOCKS_A_TURN
         await ended(task, None if checked or large else FREED_SECONDS)
         if checked:

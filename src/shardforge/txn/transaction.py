@@ -543,11 +543,11 @@ class Transaction(Reader):
         if self.has_written:
             await self._coordinator.await_commit(self)
         elif self.row_locks.shards:
-            await self._coordinator.finish(self, Timestamp(0), checked=bool(self.locks))
+            await self._coordinator.finish(self, checked=bool(self.locks))
         else:
             self._coordinator.forget(self)
 
     async def rollback(self) -> None:
         """Drop writes and locks. No effect on a transaction that has ended."""
         if self.is_open:
-            await self._coordinator.finish(self, Timestamp(0))
+            await self._coordinator.finish(self)

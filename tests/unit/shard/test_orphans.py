@@ -82,7 +82,7 @@ async def test_intents_without_a_record_abort_for_good(store: Store) -> None:
 async def test_the_record_stays_while_a_shard_has_intents(store: Store) -> None:
     home, far = await orphan(store, committed=True)
     assert far.pending.add(PendingCommit(TXN, Timestamp(0), FAR))
-    far.pending.commits[TXN].ending = True  # so this tenure leaves it alone
+    far.pending.commits[TXN].end()  # so this tenure leaves it alone
     assert not await Orphans(home).sweep_records()
     await store.host.drain()
     assert record_of(home.engine, ANCHOR, TXN) is not None

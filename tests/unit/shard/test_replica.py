@@ -39,7 +39,7 @@ from shardforge.shard.command import (
 )
 from shardforge.shard.descriptor import ShardDescriptor, Span, check_tiling, initial_shards
 from shardforge.shard.files import MemoryFiles
-from shardforge.shard.leader.marks import Pending, PendingCommit
+from shardforge.shard.leader.marks import Pending, PendingCommit, Phase
 from shardforge.shard.log import MemoryLog
 from shardforge.shard.oracle.timestamps import TimestampOracle
 from shardforge.shard.repair import reopen as reopening
@@ -165,7 +165,7 @@ def test_a_committed_mark_stays_visible_below_a_newer_one():
     old, new = PendingCommit(1, 5, [A]), PendingCommit(2, 20, [A, B])
     assert pending.add(old)
     assert not pending.add(new), "the outcome of the first is open"
-    old.timestamp, old.committed, old.values = 10, True, {A: b"x"}
+    old.timestamp, old.phase, old.values = 10, Phase.COMMITTED, {A: b"x"}
     assert pending.add(new)
     new.timestamp = 30
     assert pending.visible(A, 15) is old
@@ -188,7 +188,7 @@ def test_a_mark_set_and_taken_off_part_by_part():
     assert pending.extend(old, [B])
     pending.open(new)
     assert not pending.extend(new, [B]), "the outcome of the first is open"
-    old.timestamp, old.committed, old.values = 10, True, {A: b"x", B: b"y"}
+    old.timestamp, old.phase, old.values = 10, Phase.COMMITTED, {A: b"x", B: b"y"}
     assert pending.extend(new, [A])
     pending.release(old, [A])
     assert (pending.visible(A, 10), pending.visible(B, 10)) == (None, old)

@@ -21,7 +21,7 @@ async def test_everything_given_is_closed_when_nothing_is_under_way(store):
 @given_by(on_store)
 async def test_a_commit_under_way_is_not_closed(store):
     commit = PendingCommit(TxnId(1), Timestamp(30), [A])
-    commit.ending = True  # or the leader would take it for an orphan
+    commit.end()  # or the leader would take it for an orphan
     assert store.router.shard_of(A).leader.pending.add(commit)
     assert (await closed_now(store.services)).timestamp == 30, "its process may have drawn any later timestamp"
     commit.timestamp = Timestamp(40)

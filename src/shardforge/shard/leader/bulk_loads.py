@@ -108,7 +108,9 @@ async def mark_large(leader: Leader, holder: Holder, call: Prewrite) -> None:
     try:
         commit = await run_preemptible(_large_mark, holder)
         leader.check()
-        commit.floor, commit.anchor = max(call.floor, leader.oracle.last), call.anchor
+        commit.floor = max(call.floor, leader.oracle.last)
+        if call.anchor:
+            commit.prepare(call.anchor)
         if not await add_in_steps(leader.pending, commit):
             leader.check()
             raise serialization_failure()

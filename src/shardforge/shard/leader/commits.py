@@ -17,7 +17,7 @@ from shardforge.shard.command import AbortRecord, Commit, CommitRecord, KeyValue
 from shardforge.shard.leader.bulk_loads import mark_large, way_cleared
 from shardforge.shard.leader.endings import announce
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_locks
-from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.marks import PendingCommit, Phase
 from shardforge.shard.leader.messages import (
     DONE,
     Decide,
@@ -47,7 +47,7 @@ class Deciding:
         """The entry's fate is known. Writes that came with it need no `Finish`, unless the locks are many."""
         leader, holder, commit = self._leader, self._holder, self._commit
         holder.busy -= 1
-        if not leader.over and not commit.anchor:
+        if not leader.over and commit.phase is Phase.MARKED:
             if outcome is Outcome.APPLIED:
                 announce(leader, holder, commit)
                 leader.pending.remove(commit)
@@ -75,7 +75,7 @@ def try_commit(
 
     It needs no record. The caller knows the timestamp, and so can tell from the row whether the entry was applied.
     """
-    if not leader.open or leader.streams or (leader.late and txn in leader.late):
+    if not leader.open or leader.streams or leader.expects_late_calls(txn):
         return Timestamp(0)
     timestamp = leader.oracle.try_next()  # nobody runs between this and the marks
     if timestamp is None or not leader.stands(txn, lock_epoch):
@@ -94,7 +94,7 @@ def try_commit(
 
 async def one_phase_commit(leader: Leader, call: OnePhaseCommit) -> Decided:
     """See `OnePhaseCommit`."""
-    known = await _earlier_decision(leader, call.txn, call.anchor) if call.txn in leader.late else None
+    known = await _earlier_decision(leader, call.txn, call.anchor) if leader.expects_late_calls(call.txn) else None
     if known is not None:
         return known
     holder = leader.holder(call.txn)
@@ -137,12 +137,12 @@ async def _mark(
         added = pending.add(commit)
         assert added, "the way was cleared"
         if anchor not in leader.descriptor.span:
-            commit.anchor = anchor
+            commit.prepare(anchor)
             await leader.log(Prepare(txn, Timestamp(0), commit.floor, leader.term, anchor, writes), holder)
             commit.values = dict(writes)
     elif commit.ending:
         raise lost_locks()
-    elif commit.anchor and commit.values is None:
+    elif commit.phase is Phase.PREPARED and commit.values is None:
         # An earlier attempt has left intents, which keep their floor. They may not be all: two shards may be one now.
         pending.widen(commit, [key for key in keys if pending.by_key.get(key) is not commit])
         await leader.log(Prepare(txn, Timestamp(0), commit.floor, leader.term, anchor, writes), holder)
@@ -150,7 +150,7 @@ async def _mark(
 
 async def decide(leader: Leader, call: Decide) -> Decided:
     """See `Decide`."""
-    known = await _earlier_decision(leader, call.txn, call.anchor) if call.txn in leader.late else None
+    known = await _earlier_decision(leader, call.txn, call.anchor) if leader.expects_late_calls(call.txn) else None
     if known is not None:
         return known
     holder = leader.holder(call.txn)
@@ -177,7 +177,9 @@ async def _decide(leader: Leader, holder: Holder, call: OnePhaseCommit | Decide,
         raise holder.refusal or lost_locks()
     commit.timestamp = timestamp
     fate: asyncio.Future[Outcome | None] = asyncio.get_running_loop().create_future()
-    record = CommitRecord(txn, timestamp, leader.term, anchor, (), () if commit.anchor else holder.writes)
+    record = CommitRecord(
+        txn, timestamp, leader.term, anchor, (), holder.writes if commit.phase is Phase.MARKED else ()
+    )
     stored = partial(settle, fate, None) if call.early else None
     leader.propose(record, Deciding(leader, holder, commit, partial(settle, fate)).done, stored)
     outcome = await fate
@@ -192,17 +194,17 @@ async def _decide(leader: Leader, holder: Holder, call: OnePhaseCommit | Decide,
 async def _earlier_decision(leader: Leader, txn: TxnId, anchor: bytes) -> Decided | None:
     await leader.idle(txn)
     record = record_of(leader.engine, anchor, txn)
-    if record is not None and txn in leader.late:
-        leader.late[txn] = True  # another copy of the call may come when the record has gone
+    if record is not None and txn in leader.repeated:
+        leader.ended.add(txn)  # another copy of the call may come when the record has gone
     return None if record is None else Decided(record.timestamp)
 
 
 async def inquire(leader: Leader, call: Inquire | Settle) -> Decided:
-    """See `Inquire` and `Settle`."""
+    """Answer with the record, once no entry of the transaction is under way. Of two records the log keeps the first."""
     txn, anchor = call.txn, call.anchor
     aborts = isinstance(call, Settle) or call.abort
     if aborts:
-        leader.late.setdefault(txn, False)
+        leader.repeated.add(txn)
     known = await _earlier_decision(leader, txn, anchor)
     if known is None and aborts:
         outcome = await leader.ordered(AbortRecord(txn, anchor))

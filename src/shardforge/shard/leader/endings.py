@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import Timestamp, TxnId
+from shardforge.ids import TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
 from shardforge.shard.command import Forget, KeyValue, Link, Outcome
@@ -21,6 +21,7 @@ from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_lo
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import DONE, Done, Finish, ForgetRecords, ListMarked, Marked
 from shardforge.shard.leader.resolution import Resolution
+from shardforge.shard.leader.verdicts import ABORTED, Committed, Verdict, timestamp_of, verdict_of
 from shardforge.shard.weights import size_of
 
 STEP: Final = 1_000
@@ -37,73 +38,75 @@ def announce(leader: Leader, holder: Holder | None, commit: PendingCommit) -> No
 
 
 def finish(leader: Leader, call: Finish) -> Done | Coroutine[Any, Any, Done]:
-    """See `Finish`."""
+    """End a transaction. It waits for its entries under way, which must not land behind their own resolution."""
+    verdict = verdict_of(call.timestamp)
     if call.abandoned:
-        leader.late[call.txn] = True
-    if not call.ahead and leader.stands(call.txn, call.lock_epoch) and try_finish(leader, call.txn, call.timestamp):
+        leader.ended.add(call.txn)
+    if not call.ahead and leader.stands(call.txn, call.lock_epoch) and try_finish(leader, call.txn, verdict):
         return DONE
-    return _finish(leader, call)
+    return _finish(leader, call, verdict)
 
 
-async def _finish(leader: Leader, call: Finish) -> Done:
+async def _finish(leader: Leader, call: Finish, verdict: Verdict) -> Done:
     stood = leader.stands(call.txn, call.lock_epoch)
-    await asyncio.wait({leader.tasks.spawn(finish_slowly(leader, call.txn, call.timestamp, ahead=call.ahead))})
+    await asyncio.wait({leader.tasks.spawn(finish_slowly(leader, call.txn, verdict, ahead=call.ahead))})
     leader.check()
     if not stood:
         raise lost_locks()
     return DONE
 
 
-def try_finish(leader: Leader, txn: TxnId, timestamp: Timestamp) -> bool:
-    """End a small transaction; 0 aborts it. False: it takes `finish_slowly`."""
+def try_finish(leader: Leader, txn: TxnId, verdict: Verdict) -> bool:
+    """End a small transaction. False: it takes `finish_slowly`."""
     holder, commit = leader.holders.get(txn), leader.pending.commits.get(txn)
     if holder is not None and (holder.busy or holder.streamed is not None or len(holder.locks) > LOCKS_A_TURN):
         return False
     if commit is not None and not commit.ending:
         if commit.files or len(commit.keys) > STEP:
             return False
-        commit.ending = True
-        if timestamp:
-            commit.timestamp = timestamp
+        prepared = commit.end()
+        if isinstance(verdict, Committed):
+            commit.timestamp = verdict.timestamp
             announce(leader, holder, commit)
-        _resolve(leader, commit, timestamp, 0 if holder is None else size_of(holder.writes))
+        _resolve(leader, commit, prepared, verdict, 0 if holder is None else size_of(holder.writes))
     leader.dismiss(txn)
     if holder is not None:
         leader.release(holder)
     return True
 
 
-def _resolve(leader: Leader, commit: PendingCommit, timestamp: Timestamp, size: int) -> None:
-    if not commit.anchor:
+def _resolve(leader: Leader, commit: PendingCommit, prepared: bool, verdict: Verdict, size: int) -> None:
+    if not prepared:
         leader.pending.remove(commit)
         return
-    commit.committed = timestamp > 0
+    if isinstance(verdict, Committed):
+        commit.show()
     # Writers of the same keys order theirs behind it. Readers wait until aborted intents are gone.
-    Resolution(leader, commit.txn, timestamp, commit.intents, size).begin(deferred=commit.committed)
+    Resolution(leader, commit.txn, verdict, commit.intents, size).begin(deferred=commit.committed)
     commit.settle()
 
 
-async def finish_slowly(leader: Leader, txn: TxnId, timestamp: Timestamp, *, ahead: bool) -> None:
+async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: bool) -> None:
     """End any transaction, letting others run. `ahead`: the oracle may not have come to the timestamp."""
     await leader.idle(txn)
     holder, commit = leader.dismiss(txn) or Holder(txn), leader.pending.commits.get(txn)
     streamed = holder.streamed
     if commit is None:
         if streamed is not None:
-            leader.late[txn] = True
+            leader.ended.add(txn)
             keys: list[bytes] = await run_preemptible(Pile, each(streamed))
-            Resolution(leader, txn, Timestamp(0), keys, holder.streamed_bytes).begin(deferred=False)
+            Resolution(leader, txn, ABORTED, keys, holder.streamed_bytes).begin(deferred=False)
     elif not commit.ending:
-        commit.ending = True
+        prepared = commit.end()
         try:
-            await _end_mark(leader, commit, timestamp, ahead)
+            await _end_mark(leader, commit, verdict, ahead)
         except DatabaseError:
             leader.leaders.renew(leader)  # the next tenure finds the intents
             raise
-        _resolve(leader, commit, timestamp, holder.streamed_bytes or size_of(holder.writes))
+        _resolve(leader, commit, prepared, verdict, holder.streamed_bytes or size_of(holder.writes))
     written = iter(holder.writes) if streamed is None else map(_as_write, streamed.items())
-    while timestamp and (portion := list(islice(written, STEP))):
-        note_superseded(leader.garbage, portion, holder.locks, timestamp)
+    while isinstance(verdict, Committed) and (portion := list(islice(written, STEP))):
+        note_superseded(leader.garbage, portion, holder.locks, verdict.timestamp)
         await yield_now()
     releasing = leader.release(holder)
     if releasing is not None:
@@ -114,12 +117,13 @@ def _as_write(item: tuple[bytes, bool]) -> KeyValue:
     return item[0], b"" if item[1] else None
 
 
-async def _end_mark(leader: Leader, commit: PendingCommit, timestamp: Timestamp, ahead: bool) -> None:
+async def _end_mark(leader: Leader, commit: PendingCommit, verdict: Verdict, ahead: bool) -> None:
     """Link or drop the files of a large commit, and tell the listeners. Its intents are left."""
     for first in commit.files:  # one entry each: others' commits pass between them
-        await leader.log(Link(commit.txn, timestamp, (first,)))
+        await leader.log(Link(commit.txn, timestamp_of(verdict), (first,)))
     keys = commit.keys
-    if timestamp:
+    if isinstance(verdict, Committed):
+        timestamp = verdict.timestamp
         if ahead and timestamp > leader.oracle.last:
             await leader.oracle.reach(timestamp)
         leader.oracle.hear(timestamp)
@@ -135,12 +139,12 @@ async def _end_mark(leader: Leader, commit: PendingCommit, timestamp: Timestamp,
 
 
 def list_marked(leader: Leader, _call: ListMarked) -> Marked:
-    """See `ListMarked`."""
+    """Name the transactions whose records may still be asked for."""
     return Marked(list(leader.pending.commits))
 
 
 def forget_records(leader: Leader, call: ForgetRecords) -> Done:
-    """See `ForgetRecords`."""
+    """Remove records with the next entry. Nobody waits for that: one that stays is swept later."""
     done = partial(_forgotten, leader)
     for txn, anchor in call.records:
         leader.defer(Forget(txn, anchor), done)

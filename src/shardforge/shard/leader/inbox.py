@@ -51,7 +51,7 @@ class Inbox:
         shard, tenure, number, repeated, call = decode(body, CALLS)
         leader, name = self._led.get(shard), (sender, number)
         if leader is not None and repeated and isinstance(call, TxnCall):
-            leader.late.setdefault(call.txn, False)
+            leader.repeated.add(call.txn)
         running = self._running.get(name)
         if running is None:
             if leader is None or leader.tenure != tenure:

@@ -24,7 +24,7 @@ from shardforge.shard.command import Command, Commit, CommitRecord, KeyValue, Ou
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
 from shardforge.shard.leader.locks import LockStrength, LockTable
-from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.marks import PendingCommit, Phase
 from shardforge.shard.leader.messages import Describe, Drawn, Location, MovedError
 from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.request_rate import RequestRate
@@ -106,8 +106,10 @@ class Leader(ShardReader):
         self.holders: dict[TxnId, Holder] = {}
         self.streams: dict[TxnId, Holder] = {}
         """The holders of large transactions and loads."""
-        self.late: dict[TxnId, bool] = {}
-        """Transactions of which a call may still arrive, and whether each is over (rule R5)."""
+        self.repeated: set[TxnId] = set()
+        """The transactions of which a call may arrive twice, or late. Each joins `ended` at its end."""
+        self.ended: set[TxnId] = set()
+        """The transactions that are over here, and whose late calls are refused (rule R5)."""
         self.contended = False
         """Whether somebody has met a lock since the last look for lost processes."""
         self.has_strays = True
@@ -192,7 +194,7 @@ class Leader(ShardReader):
             self.replica.hurry()
         client = self.leaders.client
         stopped = commit.anchor and client.failure(client.router.shard_of(commit.anchor)) is not None
-        if not await settled.wait(0.0 if stopped else DECISION_SECONDS) and commit.anchor and not commit.ending:
+        if not await settled.wait(0.0 if stopped else DECISION_SECONDS) and commit.phase is Phase.PREPARED:
             await client.ask_at(commit.anchor, Describe())
         self.check()
 
@@ -207,12 +209,16 @@ class Leader(ShardReader):
 
     def holder(self, txn: TxnId) -> Holder:
         """A transaction's holder, which is made at its first call. Raises 40001 if the transaction is over here."""
-        if self.late and self.late.get(txn):
+        if self.ended and txn in self.ended:
             raise lost_locks()
         found = self.holders.get(txn)
         if found is None:
             found = self.holders[txn] = Holder(txn)
         return found
+
+    def expects_late_calls(self, txn: TxnId) -> bool:
+        """Whether a call of a transaction may come after the decision on its commit."""
+        return txn in self.repeated or txn in self.ended
 
     def check_holder(self, holder: Holder) -> None:
         """After a wait: raise MovedError, or 40001 if the transaction was ended meanwhile."""
@@ -251,8 +257,8 @@ class Leader(ShardReader):
 
     def dismiss(self, txn: TxnId) -> Holder | None:
         """Take a transaction's holder away, so that its waiting calls fail. Its locks are for `release`."""
-        if self.late and txn in self.late:
-            self.late[txn] = True
+        if self.repeated and txn in self.repeated:
+            self.ended.add(txn)
         self.end_wait(txn)
         if self.streams:
             self.streams.pop(txn, None)
@@ -261,7 +267,7 @@ class Leader(ShardReader):
     def release(self, holder: Holder) -> asyncio.Task[None] | None:
         """Release the locks of a dismissed holder. Where they are many, the task that is returned does that."""
         if len(holder.locks) > LOCKS_A_TURN:
-            self.late[holder.txn] = True  # or the task might release what the transaction locks again
+            self.ended.add(holder.txn)  # or the task might release what the transaction locks again
             return self.tasks.spawn(self._release_many(holder))
         for key in holder.locks:
             self.locks.release(key, holder.txn)

@@ -1,11 +1,15 @@
 """The marks of one shard: what its leader knows of each commit from its beginning until it is in the engine.
 
-A `PendingCommit` stands for all keys that one transaction is committing in this shard. It goes through:
+A `PendingCommit` stands for all keys that one transaction is committing in this shard. One key goes this way:
 
-    marked      no timestamp yet, or one that is known but not durable
-    prepared    its intents are in the engine; the outcome is open
-    committed   the record is durable: its values are the newest versions
-    gone        applied or aborted: the engine tells the whole truth again
+    free --> locked --> MARKED ---------------------------------------------> free
+                          |       the deciding entry is applied, or refused     ^
+                          v                                                     | Resolve
+                       PREPARED --Finish--> ENDING --+--> COMMITTED ------------+
+                                                     +--- aborted --------------+
+
+Readers wait while the key is MARKED, PREPARED or ENDING. Once it is COMMITTED they get the new value, and the next
+writer may lock and mark the key.
 
 Invariant: a key has one open pending commit at most (row locks exclude writers; rule R1), so a reader that finds none
 may trust the engine alone, and pays one dictionary look-up to know it (rule R2).
@@ -14,6 +18,7 @@ PURE: whoever waits gives a callback.
 
 from __future__ import annotations
 
+import enum
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
 
@@ -21,6 +26,19 @@ from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
 
 _NOTHING_BELOW: dict[bytes, PendingCommit] = {}
+
+
+class Phase(enum.Enum):
+    """How far a pending commit has come."""
+
+    MARKED = enum.auto()
+    """Its writes are only in this tenure's memory. They go into the log with the decision."""
+    PREPARED = enum.auto()
+    """Its writes are intents, or are ordered as such. The record beside its anchor decides."""
+    ENDING = enum.auto()
+    """The verdict is known. Its files are being linked, or its aborted intents removed."""
+    COMMITTED = enum.auto()
+    """Its intents are the newest versions, and are being resolved."""
 
 
 class PendingCommit:
@@ -31,12 +49,11 @@ class PendingCommit:
         "_waiters",
         "anchor",
         "below",
-        "committed",
-        "ending",
         "files",
         "floor",
         "intents",
         "keys",
+        "phase",
         "places",
         "resolve_first",
         "timestamp",
@@ -59,18 +76,42 @@ class PendingCommit:
         self.values: dict[bytes, bytes | None] | None = None
         """The prepared writes that are not versions yet."""
         self.anchor = b""
-        """Where its record is; empty unless it has intents."""
+        """Where its record is, once it is prepared."""
         self.below: dict[bytes, PendingCommit] = _NOTHING_BELOW
         """Older ones on the same keys, committed and not applied yet."""
-        self.committed = False
-        self.ending = False
-        """Whether its outcome is being carried out."""
+        self.phase = Phase.MARKED
         self.resolve_first: Callable[[Collection[bytes]], None] | None = None
         """Orders the resolution of some keys before anything that is proposed from now on, while it is under way."""
         self.places: Collection[bytes] = ()
         """The prefixes of its keys, where the keys are too many to sort."""
         self._sorted = ordered
         self._waiters: list[Callable[[], None]] = []
+
+    @property
+    def committed(self) -> bool:
+        """Whether readers and writers may use its values."""
+        return self.phase is Phase.COMMITTED
+
+    @property
+    def ending(self) -> bool:
+        """Whether its verdict is being carried out."""
+        return self.phase is Phase.ENDING or self.phase is Phase.COMMITTED
+
+    def prepare(self, anchor: bytes) -> None:
+        """It has intents from now on, which name the anchor."""
+        assert self.phase is Phase.MARKED, "it is prepared once"
+        self.phase, self.anchor = Phase.PREPARED, anchor
+
+    def end(self) -> bool:
+        """Its verdict is known. Returns whether it has intents to resolve."""
+        assert not self.ending, "it ends once"
+        before, self.phase = self.phase, Phase.ENDING
+        return before is Phase.PREPARED
+
+    def show(self) -> None:
+        """Its intents are the newest versions from now on."""
+        assert self.phase is Phase.ENDING, "the verdict comes first"
+        self.phase = Phase.COMMITTED
 
     def hides_from(self, timestamp: Timestamp) -> bool:
         """Whether a reader at `timestamp` needs the outcome (rule R2)."""

@@ -14,16 +14,17 @@ from itertools import groupby
 from typing import Any, Final
 
 from shardforge.errors import NetworkError
-from shardforge.ids import Bounds, Timestamp, TxnId, incarnation_of
+from shardforge.ids import Bounds, TxnId, incarnation_of
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.client import ShardClient
 from shardforge.shard.command import WINDOW_RECORD
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.leader.endings import finish_slowly, forget_records
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.marks import PendingCommit, Phase
 from shardforge.shard.leader.messages import ForgetRecords, ListMarked, Settle
 from shardforge.shard.leader.reclaim import LIVING, count_missed
+from shardforge.shard.leader.verdicts import ABORTED, verdict_of
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Sparse
 
@@ -71,7 +72,7 @@ class Orphans:
         self._settle_intents()
         if leader.has_strays:
             self._begin("records", 0, self._forget_strays)
-        if len(leader.late) > LATE_MAX:
+        if max(len(leader.repeated), len(leader.ended)) > LATE_MAX:
             leader.leaders.renew(leader)
 
     async def _living(self, start: int, txns: list[TxnId]) -> set[TxnId]:
@@ -91,7 +92,7 @@ class Orphans:
             leader.lock_epoch = max(leader.lock_epoch, lock_epoch)
             txns, living = [txn for txn in leader.holders if incarnation_of(txn) == start], set()
         gone = [txn for txn in txns if txn not in living and txn in leader.holders]
-        leader.late.update(dict.fromkeys(gone, True))
+        leader.ended.update(gone)
         for txn in gone:
             await self._drop(txn)
         self._settle_intents()
@@ -100,8 +101,8 @@ class Orphans:
         leader = self._leader
         await leader.idle(txn)
         commit = leader.pending.commits.get(txn)
-        if commit is None or not commit.anchor:
-            await finish_slowly(leader, txn, Timestamp(0), ahead=False)
+        if commit is None or commit.phase is Phase.MARKED:
+            await finish_slowly(leader, txn, ABORTED, ahead=False)
         elif (holder := leader.dismiss(txn)) is not None:  # it may have committed: its intents keep writers waiting
             leader.release(holder)
 
@@ -113,9 +114,10 @@ class Orphans:
     async def _settle(self, commit: PendingCommit) -> None:
         leader = self._leader
         decided = await leader.leaders.client.ask_at(commit.anchor, Settle(commit.txn, commit.anchor))
-        leader.late[commit.txn] = True
+        assert decided.timestamp is not None, "Settle leaves a record"
+        leader.ended.add(commit.txn)
         leader.leaders.orphans_resolved += 1
-        await finish_slowly(leader, commit.txn, decided.timestamp, ahead=True)
+        await finish_slowly(leader, commit.txn, verdict_of(decided.timestamp), ahead=True)
 
     async def _forget_strays(self) -> None:
         leader = self._leader
@@ -142,7 +144,8 @@ class Orphans:
         needed = living | await marked_in(leader.leaders.client, [(KEY_SPACE_START, KEY_SPACE_END)])
         forget_records(leader, ForgetRecords([record for record in anchors.items() if record[0] not in needed]))
         return not any(
-            txn in leader.late or incarnation_of(txn) not in leader.oracle.members for txn in needed & anchors.keys()
+            leader.expects_late_calls(txn) or incarnation_of(txn) not in leader.oracle.members
+            for txn in needed & anchors.keys()
         )
 
 

@@ -128,7 +128,7 @@ async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
         # A merged shard has the missed reclaims of both halves, so one of them may cost a lock of the other half.
         leader.leaders.locks_lost += bool(leader.descriptor.absorbed)
         return
-    if leader.late.get(claim.txn):
+    if claim.txn in leader.ended:
         return
     holder = leader.holder(claim.txn)
     for key, strength, version in claim.locks:

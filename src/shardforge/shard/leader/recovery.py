@@ -70,7 +70,7 @@ async def recover_marks(shard: ShardReader, blocking: Blocking) -> None:
         commit = by_txn.get(intent.txn)
         if commit is None:
             commit = by_txn[intent.txn] = PendingCommit(intent.txn, intent.floor, [])
-            commit.anchor = intent.anchor
+            commit.prepare(intent.anchor)
         assert isinstance(commit.keys, list)
         commit.keys.append(key)
         if intent.pieces:

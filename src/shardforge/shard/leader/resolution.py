@@ -2,7 +2,7 @@
 
 Nobody waits for that, so other commands of the shard wait for one step of it, however large the transaction was. Only
 who writes the same keys has to come behind it there, as a key has one intent: `first` orders these keys at once.
-Large transactions wait for the end instead (`loads.way_cleared`).
+Large transactions wait for the end instead (`bulk_loads.way_cleared`).
 """
 
 from __future__ import annotations
@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
-from shardforge.ids import Timestamp, TxnId
+from shardforge.ids import TxnId
 from shardforge.shard.command import Outcome, Resolve
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.verdicts import Verdict, timestamp_of
 
 KEYS_A_STEP = 125
 """Applying so many takes some milliseconds: each is read, removed and written."""
@@ -24,12 +25,12 @@ BYTES_A_STEP = 2 << 20
 class Resolution:
     """One transaction's way out of one shard, from `begin` on."""
 
-    def __init__(self, leader: Leader, txn: TxnId, timestamp: Timestamp, keys: Sequence[bytes], size: int) -> None:
-        """`timestamp` 0: the intents go. `size`: their bytes, where that is known."""
+    def __init__(self, leader: Leader, txn: TxnId, verdict: Verdict, keys: Sequence[bytes], size: int) -> None:
+        """`size`: the bytes of the intents, where that is known."""
         self._step_keys = max(1, min(KEYS_A_STEP, BYTES_A_STEP * len(keys) // max(1, size)))
         self._leader = leader
         self._txn = txn
-        self._timestamp = timestamp
+        self._timestamp = timestamp_of(verdict)
         self._keys = keys
         self._at = 0
         self._ordered: frozenset[bytes] = frozenset()

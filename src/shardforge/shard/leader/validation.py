@@ -22,7 +22,7 @@ CHECKS_A_TURN: Final = 256
 
 
 async def check(leader: Leader, call: Check) -> Done:
-    """See `Check`. Raises 40001."""
+    """Raise 40001 unless rule R3 holds here. It waits for no commit: one that may come first counts as a change."""
     if call.reads is not None:
         await check_reads(leader, call.txn, call.reads, call.timestamp)
     check_locks(leader, call.txn, call.lock_epoch)

@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.errors import TransactionError
+from shardforge.shard.leader.verdicts import ABORTED
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit import CommitProcess
 from tests.inprocess import run, running_node, session_of
@@ -17,7 +18,7 @@ WRITE_IT = CommitProcess.begin
 
 
 def refuse_it(commit: CommitProcess) -> None:
-    commit._coordinator.tasks.spawn(commit._end(0, None))
+    commit._coordinator.tasks.spawn(commit._end(ABORTED, None))
 
 
 async def _cancelled_in_its_commit(session: Session, sql: str) -> CommitProcess:
