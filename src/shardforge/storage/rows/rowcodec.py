@@ -18,7 +18,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, final
 
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
@@ -75,54 +75,119 @@ def _layout(number: int, columns: Columns) -> _Layout:
 # ---- encoding ------------------------------------------------------------------------------------
 
 
+@final
+class _Place:
+    """Where a column is written, and where its value is found."""
+
+    def __init__(self, layout: _Layout, position: int, slot: int, source: int) -> None:
+        self.position = position
+        self.bit = 1 << position
+        self.slot = slot
+        """The place of its value, or of its end, among the fields of the header."""
+        self.source = source
+        """The place of its value among those that are given."""
+        width = layout.fixed.get(position)
+        self.convert: Convert | None = layout.variable[position].encode if width is None else width.to_packed
+        self.null: object = b"" if width is None else filler(width)
+
+    def packed(self, value: object) -> Any:
+        if value is None:
+            return self.null
+        return value if self.convert is None else self.convert(value)
+
+
 class _RowEncoder:
     """Encodes rows of one layout."""
 
-    def __init__(self, layout: _Layout) -> None:
+    def __init__(self, layout: _Layout, sources: Mapping[int, int]) -> None:
+        """`sources` has the positions of the columns that are written, each with the place of its value."""
         self._pack: Callable[..., bytes] = layout.header.pack
         self._number = layout.number
         self._header_size = layout.header.size
         self._no_nulls = bytes(layout.bitmap_size)
-        self._count = len(layout.columns)
-        self._fixed_of = _picker(list(layout.fixed))
-        self._places = [(place, width.to_packed, filler(width)) for place, width in enumerate(layout.fixed.values())]
-        self._conversions = [(place, convert) for place, convert, _ in self._places if convert is not None]
-        self._variables = [(position, codec.encode) for position, codec in layout.variable.items()]
+        slots = enumerate([*layout.fixed, *layout.variable], 2)
+        places = [_Place(layout, position, slot, sources[position]) for slot, position in slots if position in sources]
+        self._fixed = [place for place in places if place.position in layout.fixed]
+        self._variable = places[len(self._fixed) :]
 
     def encode(self, values: Sequence[Any]) -> bytes:
-        assert len(values) == self._count, "a row has a value for each column"
-        if None in values:
-            return self._with_nulls(values)
-        places = [*self._fixed_of(values)]
-        for place, to_packed in self._conversions:
-            places[place] = to_packed(places[place])
-        parts = []
-        end = self._header_size
-        for position, encode_value in self._variables:
-            part = encode_value(values[position])
-            parts.append(part)
-            end += len(part)
-            places.append(end)
-        header = self._pack(self._number, self._no_nulls, *places)
-        return sliced.joined([header, *parts]) if end > sliced.PIECE else header + b"".join(parts)
+        row = tuple(values)
+        assert len(row) == len(self._fixed) + len(self._variable), "a row has a value for each column"
+        fields: list[Any] = [self._number, self._no_nulls]
+        nulls = 0
+        for place in self._fixed:
+            value = row[place.source]
+            if value is None:
+                nulls |= place.bit
+            fields.append(place.packed(value))
+        parts, end = [b""], self._header_size
+        for place in self._variable:
+            value = row[place.source]
+            if value is None:
+                nulls |= place.bit
+            else:
+                parts.append(place.packed(value))
+                end += len(parts[-1])
+            fields.append(end)
+        return self._joined(fields, nulls, parts, end)
 
-    def _with_nulls(self, values: Sequence[Any]) -> bytes:
-        places = list(self._fixed_of(values))
-        for place, to_packed, null in self._places:
-            if places[place] is None:
-                places[place] = null
-            elif to_packed is not None:
-                places[place] = to_packed(places[place])
-        parts = []
-        end = self._header_size
-        for position, encode_value in self._variables:
-            value = values[position]
-            part = b"" if value is None else encode_value(value)
-            parts.append(part)
-            end += len(part)
-            places.append(end)
-        header = self._pack(self._number, null_bitmap(values).to_bytes(len(self._no_nulls), "little"), *places)
-        return sliced.joined([header, *parts]) if end > sliced.PIECE else header + b"".join(parts)
+    def _joined(self, fields: list[Any], nulls: int, parts: list[bytes], size: int) -> bytes:
+        """The row. The first of its `parts` is left for the header."""
+        fields[1] = nulls.to_bytes(len(self._no_nulls), "little") if nulls else self._no_nulls
+        parts[0] = self._pack(*fields)
+        return sliced.joined(parts) if size > sliced.PIECE else b"".join(parts)
+
+
+@final
+class RowPatcher(_RowEncoder):
+    """Replaces some columns of stored rows, and copies the bytes of the others."""
+
+    def __init__(self, codec: RowCodec, layout: _Layout, sources: Mapping[int, int], required: Sequence[int]) -> None:
+        super().__init__(layout, sources)
+        self._codec = codec
+        self._unpack: Callable[[bytes], Row] = layout.header.unpack_from
+        self._first_end = 2 + len(layout.fixed)
+        self._places = self._fixed + self._variable
+        self._required = sum([1 << position for position in required])
+
+    def patched(self, row: bytes, values: Row) -> bytes | None:
+        """The row with the new values; None if a required column would be NULL. Raises: XX001."""
+        if not self._header_size <= len(row) <= sliced.PIECE or row[0] | row[1] << 8 != self._number:
+            return self._rewritten(row, values)
+        before = self._unpack(row)
+        nulls = 0 if before[1] == self._no_nulls else int.from_bytes(before[1], "little")
+        for place in self._places:
+            if (values[place.source] is None) != (nulls & place.bit != 0):
+                nulls ^= place.bit
+        if nulls & self._required:
+            return None
+        fields = list(before)
+        for place in self._fixed:
+            fields[place.slot] = place.packed(values[place.source])
+        parts, copied, growth, moved = [b""], self._header_size, 0, self._first_end
+        for place in self._variable:
+            _move_ends(fields, moved, place.slot, growth)
+            start: int = self._header_size if place.slot == self._first_end else before[place.slot - 1]
+            parts.append(row[copied:start])
+            parts.append(place.packed(values[place.source]))
+            copied, moved = before[place.slot], place.slot
+            growth += len(parts[-1]) - (copied - start)
+        _move_ends(fields, moved, len(fields), growth)
+        parts.append(row[copied:])
+        return self._joined(fields, nulls, parts, len(row) + growth)
+
+    def _rewritten(self, row: bytes, values: Row) -> bytes | None:
+        """The same for a row of an older layout, and for a large one, whose decoding yields."""
+        new = list(self._codec.decode(row))
+        for place in self._places:
+            new[place.position] = values[place.source]
+        return None if null_bitmap(new) & self._required else self._codec.encode(new)
+
+
+def _move_ends(fields: list[Any], first: int, behind: int, growth: int) -> None:
+    if growth:
+        for slot in range(first, behind):
+            fields[slot] += growth
 
 
 # ---- decoding ------------------------------------------------------------------------------------
@@ -278,7 +343,7 @@ class RowCodec:
         self._layouts = [_layout(number, columns) for number, columns in enumerate(layouts)]
         absent = missing or {}
         self._constants = [absent.get(column_id) for column_id, _ in layouts[-1]]
-        self.encode = _RowEncoder(self._layouts[-1]).encode
+        self.encode = _RowEncoder(self._layouts[-1], {place: place for place in range(len(layouts[-1]))}).encode
         self.decode = self.decoder(range(len(layouts[-1])))
 
     @property
@@ -292,6 +357,13 @@ class RowCodec:
         Raises: StorageError XX001 from the decoder, for bytes that are no row of this table.
         """
         return self.reader(positions).decode if COMPILED else self.plain_decoder(positions)
+
+    def patcher(self, sources: Mapping[int, int], required: Sequence[int]) -> RowPatcher:
+        """A patcher of the columns at some positions. `sources` gives the place of each one's new value.
+
+        `required` are the positions of the columns that must not be NULL.
+        """
+        return RowPatcher(self, self._layouts[-1], sources, required)
 
     def reader(self, positions: Sequence[int]) -> FieldReader:
         """The reader of the columns at `positions`, among which `fields.KEY` and `fields.ROW` may stand."""

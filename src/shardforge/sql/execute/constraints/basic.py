@@ -91,8 +91,8 @@ class RowRules:
             for column in table.columns
             if column.not_null and not column.virtual and column.id in writer.position
         ]
-        self._has_intervals = any(may_hold_intervals(column.type_oid) for column in table.columns)
-        self._not_null_offsets = [offset for offset, _ in self._not_null]
+        self.has_intervals = any(may_hold_intervals(column.type_oid) for column in table.columns)
+        self.not_null_offsets = [offset for offset, _ in self._not_null]
         self._checks = [
             (name, compile_expression(condition, writer.layout)) for name, condition in sorted(change.checks)
         ]
@@ -138,14 +138,13 @@ class RowRules:
 
     def check(self, row: Row, ctx: Any) -> None:
         """Raises: 23502, 23514 for a row that breaks a constraint of the table."""
-        if None in row:
-            for offset in self._not_null_offsets:
-                if row[offset] is None:
-                    raise self._null(dict(self._not_null)[offset], row, ctx)
-            for column, value in self._virtual_not_null:
-                if value(row, ctx) is None:
-                    raise self._null(column, row, ctx)
-        if self._has_intervals and ctx.eval.settings.only_finite_intervals:
+        for offset in self.not_null_offsets:
+            if row[offset] is None:
+                raise self._null(dict(self._not_null)[offset], row, ctx)
+        for column, value in self._virtual_not_null:
+            if value(row, ctx) is None:
+                raise self._null(column, row, ctx)
+        if self.has_intervals and ctx.eval.settings.only_finite_intervals:
             require_finite(row)
         for name, check in self._checks:
             if check(row, ctx) is False:

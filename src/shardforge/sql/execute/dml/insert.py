@@ -24,6 +24,7 @@ from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
+from shardforge.sql.execute.fastpath.row_functions import insert_function
 from shardforge.sql.execute.operators.basic import ValuesScan
 from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.execute.spilling.row_files import KeptRows
@@ -66,12 +67,14 @@ class RowMaker:
         width = len(statement.source_columns)
         self._markers = DefaultMarkers(statement)
         self._defaults: list[Function] = []
+        self._default_values: list[tree.Expression] = []
         self._default_may_wait = False
         for attnum, expression in statement.defaults:
             if attnum in places or attnum not in writer.position:
                 continue
             places[attnum] = width + len(self._defaults)
             self._defaults.append(compile_expression(expression, {}))
+            self._default_values.append(expression)
             self._default_may_wait |= may_wait(expression)
         null = width + len(self._defaults)
         self.numbered = ROWID_COLUMN in writer.position and ROWID_COLUMN not in places and not table.partitioning
@@ -129,7 +132,7 @@ class RowMaker:
         """A row in the stored order, with NULL for all that the source does not give."""
         return tuple(self._pick(source + (None,) * (len(self._defaults) + 2)))
 
-    def one_row(self, source: Function, returning: Returning | None) -> OneRow | None:
+    def one_row(self, values: Sequence[tree.Expression], returning: Returning | None) -> OneRow | None:
         """The way of one row of VALUES, when nothing follows from it and nothing may wait."""
         target = self._target
         if self._default_may_wait or target.is_followed or not has_plain_entries(target.writer.indexes):
@@ -137,9 +140,8 @@ class RowMaker:
         if returning is not None and returning.single is None:
             return None
         numbered = self._storage_id if self.numbered else None
-        return InsertOne(
-            source, self._defaults, self._pick, numbered, target, None if returning is None else returning.single
-        )
+        insert = insert_function(values, self._default_values, self._order)
+        return InsertOne(insert, numbered, target, None if returning is None else returning.single)
 
 
 class Insert(TableOperator):

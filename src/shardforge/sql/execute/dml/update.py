@@ -25,6 +25,7 @@ from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.fastpath.onerow import DeleteByKey, OneRow, UpdateByKey, has_plain_entries
+from shardforge.sql.execute.fastpath.row_functions import update_function
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.rows import acts, may_wait
@@ -223,15 +224,15 @@ class Update(TableOperator):
             )
         )
 
-        self.one_row = self._by_key() if tests == NO_TESTS else None
+        self.one_row = self._by_key(node) if tests == NO_TESTS else None
 
-    def _by_key(self) -> OneRow | None:
+    def _by_key(self, node: nodes.Update) -> OneRow | None:
         scan, target = self._source.by_key(self._returning), self.target
         indexes = target.only_entries(self.updater.assigned)
         if scan is None or self._may_wait or target.fires or indexes is None or not has_plain_entries(indexes):
             return None
-        returning = None if self._returning is None else self._returning.single
-        return UpdateByKey(scan, target, self._old, self._assignments, indexes, returning)
+        update = update_function(node.statement, scan.node, target, has_entries=bool(indexes))
+        return UpdateByKey(scan, target, indexes, update)
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
@@ -303,7 +304,7 @@ class Delete(TableOperator):
         if not has_plain_entries(target.writer.indexes):
             return None
         returning = None if self._returning is None else self._returning.single
-        return DeleteByKey(scan, target, LockStrength.UPDATE, self._places, target.writer.indexes, returning)
+        return DeleteByKey(scan, target, self._places, returning)
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were deleted, the RETURNING rows)."""

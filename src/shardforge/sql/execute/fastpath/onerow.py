@@ -1,6 +1,6 @@
 """One row changed by its key, without waiting: the shortest way of the UPDATE, DELETE or INSERT of most transactions.
 
-    key encode -> lock -> decode -> assignments -> index entries -> RETURNING -> the transaction's writes
+    key encode -> lock -> assignments, entries and RETURNING (`row_functions`) -> the transaction's writes
 
 A plan qualifies when one row is all that it can concern: no foreign key is to be checked, no trigger fires and no
 expression may have to wait. Where the row's lock is another's, it is waited for (`lock`). What else may come, such as
@@ -18,11 +18,13 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.execute.access import AccessReader
+from shardforge.sql.execute.constraints.basic import RowRules
 from shardforge.sql.execute.context import ExecContext, Row
 from shardforge.sql.execute.dml.journal import is_step
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.parameters import Parameters
+from shardforge.sql.execute.generated.source import Generated
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.usage import Counts
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
@@ -39,13 +41,12 @@ Writes: TypeAlias = list[tuple[bytes, bytes | None]]
 class OneRow(ABC):
     """A change of one row."""
 
-    __slots__ = ("_indexes", "_published", "_returning")
+    __slots__ = ("_indexes", "_published")
 
-    def __init__(self, target: Target, indexes: Sequence[IndexWriter], returning: Function | None) -> None:
-        """`indexes`: those whose entries may change. `returning` takes the stored row followed by the source's."""
+    def __init__(self, target: Target, indexes: Sequence[IndexWriter]) -> None:
+        """`indexes`: those whose entries may change."""
         self._indexes = list(indexes)
         self._published = target.journal is not None
-        self._returning = returning
 
     @abstractmethod
     def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
@@ -68,7 +69,7 @@ class OneRow(ABC):
         """Return when `try_change` may be tried again; False: only the operator can tell."""
         return False
 
-    def _entries(
+    def entries(
         self, transaction: Transaction, key: bytes, old: Row | None, new: Row | None, ctx: Parameters
     ) -> Writes | None:
         """The writes of the row's index entries, with the unique ones locked; None when that takes the operator."""
@@ -110,20 +111,12 @@ def has_plain_entries(indexes: Sequence[IndexWriter]) -> bool:
 class _ByKey(OneRow):
     """The row that a condition on the whole primary key finds, locked."""
 
-    __slots__ = ("_access", "_filter", "_old", "_reader", "_strength", "_table", "_used")
+    __slots__ = ("_access", "_filter", "_reader", "_strength", "_table", "_used")
 
     def __init__(
-        self,
-        scan: TableScanOperator,
-        target: Target,
-        strength: LockStrength,
-        old: Sequence[int],
-        indexes: Sequence[IndexWriter],
-        returning: Function | None,
+        self, scan: TableScanOperator, target: Target, strength: LockStrength, indexes: Sequence[IndexWriter]
     ) -> None:
-        """`old`: where the scan's row has the columns of the stored one."""
-        super().__init__(target, indexes, returning)
-        self._old = list(old)
+        super().__init__(target, indexes)
         self._table = scan.node.table.id
         self._used = scan.access.used
         self._access: AccessReader = scan.access
@@ -188,37 +181,24 @@ class _ByKey(OneRow):
 class UpdateByKey(_ByKey):
     """UPDATE of a row that keeps its key."""
 
-    __slots__ = ("_assignments", "_completed", "_encode")
+    __slots__ = ("_update",)
 
     def __init__(
-        self,
-        scan: TableScanOperator,
-        target: Target,
-        old: Sequence[int],
-        assignments: Sequence[tuple[int, Function]],
-        indexes: Sequence[IndexWriter],
-        returning: Function | None,
+        self, scan: TableScanOperator, target: Target, indexes: Sequence[IndexWriter], update: Generated
     ) -> None:
-        super().__init__(scan, target, LockStrength.NO_KEY_UPDATE, old, indexes, returning)
-        self._assignments = list(assignments)
-        self._completed: Callable[[Row, Any], Row] = target.rules.completed
-        self._encode: Callable[[Row], bytes] = target.writer.encode
+        """`update` is the plan's `update_function`."""
+        super().__init__(scan, target, LockStrength.NO_KEY_UPDATE, indexes)
+        self._update = update
 
     def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
-        source = self._reader.row(key, value)
-        values: list[Any] = [source[place] for place in self._old]
-        old = tuple(values) if self._indexes else None
-        for offset, function in self._assignments:
-            values[offset] = function(source, ctx)
-        new = self._completed(tuple(values), ctx)
-        writes = None if old is None else self._entries(transaction, key, old, new, ctx)
-        if writes is None and old is not None:
+        made: tuple[bytes, Writes | None, Row] | None = self._update(self, transaction, key, value, ctx.params, ctx)
+        if made is None:
             return None
-        returned: Row = () if self._returning is None else self._returning(new + source, ctx)
+        patched, writes, returned = made
         if writes:
-            transaction.put_all([*writes, (key, self._encode(new))])
+            transaction.put_all([*writes, (key, patched)])
         else:
-            transaction.put(key, self._encode(new))
+            transaction.put(key, patched)
         return returned
 
     def _count(self, counts: Counts) -> None:
@@ -228,14 +208,20 @@ class UpdateByKey(_ByKey):
 class DeleteByKey(_ByKey):
     """DELETE of a row that no foreign key can refer to."""
 
-    __slots__ = ()
+    __slots__ = ("_old", "_returning")
+
+    def __init__(self, scan: TableScanOperator, target: Target, old: Sequence[int], returning: Function | None) -> None:
+        """`old`: where the scan's row has the columns of the stored one."""
+        super().__init__(scan, target, LockStrength.UPDATE, target.writer.indexes)
+        self._old = list(old)
+        self._returning = returning
 
     def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
         if not self._indexes and self._returning is None:
             transaction.delete(key)
             return ()
         source = self._reader.row(key, value)
-        writes = self._entries(transaction, key, tuple([source[place] for place in self._old]), None, ctx)
+        writes = self.entries(transaction, key, tuple([source[place] for place in self._old]), None, ctx)
         if writes is None:
             return None
         returned: Row = () if self._returning is None else self._returning(source, ctx)
@@ -249,39 +235,20 @@ class DeleteByKey(_ByKey):
 class InsertOne(OneRow):
     """INSERT of one row of VALUES."""
 
-    __slots__ = (
-        "_completed",
-        "_defaults",
-        "_encode",
-        "_hashed",
-        "_pick",
-        "_row_key",
-        "_source",
-        "_storage_id",
-        "_table",
-    )
+    __slots__ = ("_encode", "_hashed", "_insert", "_returning", "_row_key", "_rules", "_storage_id", "_table")
 
-    def __init__(
-        self,
-        source: Function,
-        defaults: Sequence[Function],
-        pick: Callable[[Row], Sequence[Any]],
-        numbered: int | None,
-        target: Target,
-        returning: Function | None,
-    ) -> None:
-        """`pick` makes a stored row of the source's values, the defaults, NULL and the row number.
+    def __init__(self, insert: Generated, numbered: int | None, target: Target, returning: Function | None) -> None:
+        """`insert` is the plan's `insert_function`. `returning` takes the stored row followed by that of VALUES.
 
         `numbered`: whose row numbers are the keys; None: the key is among the columns.
         """
-        super().__init__(target, target.writer.indexes, returning)
-        self._source = source
-        self._defaults = list(defaults)
-        self._pick = pick
+        super().__init__(target, target.writer.indexes)
+        self._insert = insert
+        self._returning = returning
         self._storage_id = numbered
         self._hashed = target.table.sharding.kind == "hash"
         self._table = target.table.id
-        self._completed: Callable[[Row, Any], Row] = target.rules.completed
+        self._rules: RowRules = target.rules
         self._row_key: Callable[[Row], bytes] = target.writer.row_key
         self._encode: Callable[[Row], bytes] = target.writer.encode
 
@@ -297,13 +264,12 @@ class InsertOne(OneRow):
             if number is None:
                 return None
         ctx = Parameters(context, params)
-        source: Row = self._source((), ctx)
-        values = [*source, *[default((), ctx) for default in self._defaults]]
-        row = self._completed(tuple(self._pick((*values, None, number))), ctx)
+        source, values = self._insert(number, params, ctx)
+        row = self._rules.completed(values, ctx)
         key = self._row_key(row)
         if (self._published and is_step(transaction, key)) or (number is None and not _claims(transaction, key)):
             return None
-        writes = self._entries(transaction, key, None, row, ctx)
+        writes = self.entries(transaction, key, None, row, ctx)
         if writes is None:
             return None
         returned: Row = () if self._returning is None else self._returning(row + source, ctx)

@@ -138,7 +138,7 @@ class ValuesScan(Operator):
         self.acts = waits and acts(tuple(lists))
         """Whether each row is to be used before the next one is computed."""
         self.has_effects = waits and has_effects(tuple(lists))
-        self.single: Function | None = self._rows[0] if len(self._rows) == 1 and not waits else None
+        self.single: Sequence[Expression] | None = lists[0] if len(self._rows) == 1 and not waits else None
         """The one row, when there is one and it never has to wait."""
 
     def __len__(self) -> int:

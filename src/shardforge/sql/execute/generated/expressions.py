@@ -1,0 +1,151 @@
+"""SQL's expressions as Python's, for generated functions that have the variables `row`, `params` and `ctx`.
+
+The commonest forms are written out. Any other part is a call of what `compile_expression` makes of it.
+Invariant: values, errors and the order of evaluation are those of `compile_expression`.
+"""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from shardforge.sql import pgdata
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.execute.expressions import Function, Layout, compile_expression
+from shardforge.sql.execute.expressions.calls import implementation_for
+from shardforge.sql.execute.generated.source import Source
+from shardforge.sql.execute.rows import row_function
+from shardforge.sql.types.registry import coercion
+
+PARTS_MAX: Final = 100
+"""So many parts of expressions are written out, and a row has no more values."""
+DEPTH_MAX: Final = 10
+"""Python's parser refuses deep parentheses."""
+OPERANDS_MAX: Final = 6
+
+_SMALL: Final = 2**30 - 1
+"""No integer or bigint overflows up to here, and Python compares such numbers fastest."""
+_ARITHMETIC: Final = re.compile(r"int(?:4|8|[248][248])(pl|mi|mul|div|mod)")
+_SIGNS: Final = {"pl": "+", "mi": "-", "mul": "*", "div": "//", "mod": "%"}
+_COMPARISONS: Final[dict[object, str]] = {
+    operator.eq: "==",
+    operator.ne: "!=",
+    operator.lt: "<",
+    operator.le: "<=",
+    operator.gt: ">",
+    operator.ge: ">=",
+}
+
+
+class ExpressionWriter:
+    """Writes expressions over a `row` of one layout."""
+
+    def __init__(self, source: Source, layout: Layout) -> None:
+        self._source = source
+        self._layout = layout
+        self._parts = 0
+        self._depth = 0
+
+    def row(self, expressions: Sequence[Expression]) -> str:
+        """The tuple of the expressions' values."""
+        if len(expressions) > PARTS_MAX:
+            return f"{self._source.name_of(row_function(expressions, self._layout))}(row, ctx)"
+        return f"({''.join(f'{self.value(expression)}, ' for expression in expressions)})"
+
+    def value(self, expression: Expression) -> str:
+        """The value of an expression. The text needs no further parentheses."""
+        text = self._leaf(expression)
+        if text is None and self._parts < PARTS_MAX and self._depth < DEPTH_MAX:
+            self._parts += 1
+            self._depth += 1
+            text = self._function(expression) or self._logic(expression)
+            self._depth -= 1
+        return text or f"{self._source.name_of(compile_expression(expression, self._layout))}(row, ctx)"
+
+    def _leaf(self, expression: Expression) -> str | None:
+        match expression:
+            case tree.Const():
+                return self._source.name_of(expression.value)
+            case tree.Param():
+                return f"params[{expression.index:d}]"
+            case tree.ColumnRef() if expression.column in self._layout:
+                return f"row[{self._layout[expression.column]:d}]"
+        return None
+
+    def _function(self, expression: Expression) -> str | None:
+        match expression:
+            case tree.Relabel():
+                return self.value(expression.arg)
+            case tree.FieldSelect(offset=offset):
+                return self._strict([expression.arg], lambda record: f"{record}[{offset:d}]")
+            case tree.LengthCoercion():
+                apply = coercion(expression.type, expression.typmod, expression.explicit)
+                if apply is not None:
+                    return self._strict([expression.arg], lambda value: self._called(apply, value))
+            case tree.Call(strict=True, retset=False, spread=False) as call:
+                if call.proc < FIRST_USER_OID and len(call.args) <= OPERANDS_MAX:
+                    return self._strict(call.args, lambda *values: self._built_in(call, values))
+        return None
+
+    def _logic(self, expression: Expression) -> str | None:
+        match expression:
+            case tree.NullTest(row=False):
+                return f"({self.value(expression.arg)} is {'not ' if expression.negated else ''}None)"
+            case tree.BoolOp(op="not"):
+                return self._strict(expression.args, lambda value: f"not {value}")
+            case tree.BoolOp(args=(left, right)):
+                decisive, first, second = expression.op == "or", self._source.variable(), self._source.variable()
+                decided = f"({first} := {self.value(left)}) is {decisive}"
+                decided += f" or ({second} := {self.value(right)}) is {decisive}"
+                return f"({decisive} if {decided} else None if {first} is None else {second})"
+            case tree.Coalesce(args=(left, right)):
+                first = self._source.variable()
+                return f"({first} if ({first} := {self.value(left)}) is not None else {self.value(right)})"
+            case tree.Case(subject=None) if len(expression.whens) <= OPERANDS_MAX:
+                arms = "".join(f"{self.value(then)} if {self.value(when)} else " for when, then in expression.whens)
+                return f"({arms}{'None' if expression.otherwise is None else self.value(expression.otherwise)})"
+        return None
+
+    def _strict(self, operands: Sequence[Expression], result: Callable[..., str]) -> str:
+        """NULL if an operand is, and else the `result` of the names of their values."""
+        names, computed, given = [], list[str](), list[str]()
+        for operand in operands:
+            if isinstance(operand, tree.Const) and operand.value is not None:
+                names.append(self.value(operand))
+                continue
+            names.append(self._source.variable())
+            tests = given if isinstance(operand, tree.Param | tree.ColumnRef) else computed
+            tests.append(f"(({names[-1]} := {self.value(operand)}) is None)")
+        # An operand that may fail is evaluated even beside a NULL.
+        is_null = " or ".join([" | ".join(computed), *given] if computed else given)
+        return f"(None if {is_null} else {result(*names)})" if is_null else f"({result(*names)})"
+
+    def _built_in(self, call: tree.Call, values: Sequence[str]) -> str:
+        found, proc = implementation_for(call), pgdata.proc_by_oid(call.proc)
+        if found.needs_context:
+            return self._called(found.call, "ctx.eval", *values)
+        if found.call in _COMPARISONS:
+            return f"{values[0]} {_COMPARISONS[found.call]} {values[1]}"
+        general = self._called(found.call, *values)
+        arithmetic = None if proc is None else _ARITHMETIC.fullmatch(proc.prosrc)
+        if arithmetic is None:
+            return general
+        direct = f"{values[0]} {_SIGNS[arithmetic[1]]} {values[1]}"
+        if arithmetic[1] in ("div", "mod"):  # Python rounds negative quotients otherwise
+            return f"{direct} if {values[0]} >= 0 and {values[1]} > 0 else {general}"
+        result = self._source.variable()
+        return f"{result} if ({result} := {direct}) <= {_SMALL} and {result} >= -{_SMALL} else {general}"
+
+    def _called(self, function: Callable[..., Any], *values: str) -> str:
+        return f"{self._source.name_of(function)}({', '.join(values)})"
+
+
+def function_of_parameters(expression: Expression) -> Function:
+    """An expression without columns as a function of the parameters and a context that has them too."""
+    source = Source("def run(params, ctx):")
+    source.add("row = ()", f"return {ExpressionWriter(source, {}).value(expression)}")
+    return source.function()
