@@ -24,6 +24,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse, parse_type_name
 from shardforge.sql.routines.frame import Compiled
 from shardforge.sql.routines.parser import PREFERRED, Parser
+from shardforge.sql.routines.program import Program
 from shardforge.sql.routines.python import PYTHON
 from shardforge.sql.routines.reader import TypeOf
 from shardforge.sql.routines.scanner import scan
@@ -182,4 +183,4 @@ def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: A
         error.context = f"compilation of PL/pgSQL {body.name} near line {line}"
         raise
     body.fragments, body.returns, body.preferred = parser.fragments, parser.returns, parser.preferred
-    body.shadowing = parser.shadowing
+    body.shadowing, body.program = parser.shadowing, Program()

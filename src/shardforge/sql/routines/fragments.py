@@ -22,9 +22,11 @@ from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import Function, compile_expression
+from shardforge.sql.execute.expressions.dependence import Dependence, dependence
+from shardforge.sql.execute.generated.expressions import function_of_parameters
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, checked, parse
-from shardforge.sql.routines.conversion import Given, cast
+from shardforge.sql.routines.conversion import cast
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Dynamic, Fragment
 from shardforge.sql.routines.variables import Meaning, Names, Shape, Variable
@@ -46,6 +48,8 @@ class Value:
     shapes: dict[int, Shape]
     needs: tuple[Need, ...]
     dependencies: Any = None
+    is_pure: bool = False
+    """Whether it changes nothing. Its function is generated then, and takes the variables in place of a row."""
 
 
 @dataclass(slots=True, eq=False)
@@ -115,7 +119,9 @@ def _bind_value(
     if type_oid and type_oid != oids.RECORD and not (rows and is_row_type(type_oid)):  # fields go by position
         bound = cast(Scope(Shared(environment)), bound, type_oid, typmod)
     meaning.read_again(environment.catalog)
-    return Value(compile_expression(bound, {}), bound.type, meaning.shapes, environment.needs.listed())
+    is_pure = dependence(bound) is not Dependence.ROW
+    function = function_of_parameters(bound) if is_pure else compile_expression(bound, {})
+    return Value(function, bound.type, meaning.shapes, environment.needs.listed(), None, is_pure)
 
 
 def _prepare_query(frame: Frame, fragment: Fragment, statement: Statement) -> Query:
@@ -136,9 +142,15 @@ async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = A
     if type(plan) is Value:
         if plan.needs and frame.host.access is not None:
             frame.host.access.check(plan.needs)
-        context = Given(frame.context, tuple(frame.values))
-        return plan.function((), context), plan.type
+        if plan.is_pure and plan.type == target[0] and not plan.shapes:
+            frame.check_ready()
+            frame.ready[fragment] = plan.function
+        value = plan.function(frame.values if plan.is_pure else (), frame.given)
+        if frame.ready and not plan.is_pure:
+            frame.check_ready()
+        return value, plan.type
     found = await _run(frame, fragment, plan, 2)
+    frame.check_ready()
     if len(found.columns) != 1:
         raise QueryError(f"query returned {len(found.columns)} columns", "42601")
     if len(found.rows) > 1:

@@ -6,7 +6,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from shardforge.errors import DatabaseError
+from shardforge.sql.execute.expressions import Function
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.routines.conversion import Given
 from shardforge.sql.routines.host import Host
 from shardforge.sql.routines.syntax import Block, Fragment, Return
 from shardforge.sql.routines.variables import Fields, Variable
@@ -32,6 +34,8 @@ class Compiled:
     outputs: tuple[int, ...] = ()
     """Slots of OUT parameters."""
     block: Block | None = None
+    program: Any = None
+    """The `Program` that runs the statements of `block`."""
     statements: list[Fragment] = field(default_factory=list)
     """The statements of a body in SQL."""
     fragments: list[Fragment] = field(default_factory=list)
@@ -66,14 +70,17 @@ class Frame:
     """One run. `values` are those of the variables, by slot."""
 
     __slots__ = (
+        "_names",
         "atomic",
         "body",
         "context",
         "count",
         "errors",
+        "given",
         "host",
         "line",
         "parts",
+        "ready",
         "results",
         "statement",
         "types",
@@ -87,6 +94,10 @@ class Frame:
         self.context = context
         self.types = [variable.type for variable in body.variables]
         self.values: list[Any] = [*arguments, *[None] * (len(body.variables) - len(arguments))]
+        self.given = Given(context, self.values)
+        self.ready: dict[Fragment, Function] = {}
+        """The expressions that may be called without a check: they change nothing, and give the type that is wanted."""
+        self._names: object = None
         self.results: list[Any] = []
         """Rows of a function that returns a set."""
         self.errors: list[tuple[DatabaseError, str]] = []
@@ -101,3 +112,10 @@ class Frame:
         """Blocks with handlers that are open: they cannot outlive a COMMIT."""
         self.line, self.word = 0, ""
         """The statement that runs, for errors."""
+
+    def check_ready(self) -> None:
+        """Forget what is `ready` if the catalog or a setting has changed. It follows whatever may change them."""
+        names = self.host.names()
+        if names is not self._names:
+            self._names = names
+            self.ready.clear()

@@ -1,4 +1,4 @@
-"""The execution of each statement of PL/pgSQL.
+"""The statements of PL/pgSQL that the generated code of `program` calls.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c.
 """
@@ -18,10 +18,10 @@ from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.routines import cursors, syntax
-from shardforge.sql.routines.assignment import assign, put_into, put_row, record_of, rows_for, store
+from shardforge.sql.routines.assignment import put_into, put_row, record_of, rows_for, store
 from shardforge.sql.routines.conditions import matches
 from shardforge.sql.routines.conversion import as_row, converted
-from shardforge.sql.routines.fragments import Rows, rows_of, truth_of, value_of
+from shardforge.sql.routines.fragments import Rows, rows_of, value_of
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.routines.raising import do_assert, do_diagnostics, do_raise
@@ -55,16 +55,9 @@ Do: TypeAlias = Callable[[Frame, Any], Awaitable[Signal]]
 DONE: Final = Returned(None, 0)
 
 
-async def run_body(frame: Frame, body: syntax.Body) -> Signal:
-    """Statements in order, up to one that leaves."""
-    for statement in body:
-        frame.line = statement.line
-        do, frame.word = _STATEMENTS[type(statement)]
-        yield_point()
-        signal = await do(frame, statement)
-        if signal is not None:
-            return signal
-    return None
+def _run_body(frame: Frame, body: syntax.Body) -> Awaitable[Signal]:
+    running: Awaitable[Signal] = frame.body.program.run(frame, body)
+    return running
 
 
 # ---- blocks --------------------------------------------------------------------------------------
@@ -87,7 +80,7 @@ async def block(frame: Frame, statement: syntax.Block) -> Signal:
     if statement.handlers:
         signal = await _guarded(frame, statement)
     else:
-        signal = await run_body(frame, statement.body)
+        signal = await _run_body(frame, statement.body)
     if isinstance(signal, Leave) and signal.label and signal.label == statement.label:
         return None
     return signal
@@ -119,7 +112,7 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
     frame.values[statement.state_slot + 1] = error.message
     frame.errors.append((error, f"{error.context}\n{host.routines.call_stack()}".strip()))
     try:
-        return await run_body(frame, handler.body)
+        return await _run_body(frame, handler.body)
     finally:
         frame.errors.pop()
 
@@ -127,7 +120,7 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
 async def _attempt(frame: Frame, body: syntax.Body) -> tuple[Signal, DatabaseError | None]:
     """How the statements have ended: by a signal, or by an error that a handler may take."""
     try:
-        return await run_body(frame, body), None
+        return await _run_body(frame, body), None
     except DatabaseError as error:
         return None, error
     except RecursionError:
@@ -144,51 +137,31 @@ def _handler(statement: syntax.Block, state: str) -> syntax.Handler | None:
 # ---- choices and loops ---------------------------------------------------------------------------
 
 
-async def _assign(frame: Frame, statement: syntax.Assign) -> Signal:
-    await assign(frame, statement.target, statement.value)
-    return None
+async def begin_case(frame: Frame, statement: syntax.Case) -> None:
+    """Compute the value that the branches of a CASE compare."""
+    assert statement.value is not None, "it is no searched CASE"
+    value, type_oid = await value_of(frame, statement.value)
+    frame.body.variables[statement.slot].type = frame.types[statement.slot] = type_oid
+    frame.values[statement.slot] = value
 
 
-async def _if(frame: Frame, statement: syntax.If) -> Signal:
-    for condition, body in statement.branches:
-        if await truth_of(frame, condition):
-            return await run_body(frame, body)
-    return await run_body(frame, statement.otherwise)
+def case_not_found() -> QueryError:
+    """20000."""
+    return QueryError("case not found", "20000", hint="CASE statement is missing ELSE part.")
 
 
-async def _case(frame: Frame, statement: syntax.Case) -> Signal:
-    if statement.value is not None:
-        value, type_oid = await value_of(frame, statement.value)
-        frame.body.variables[statement.slot].type = frame.types[statement.slot] = type_oid
-        frame.values[statement.slot] = value
-    for condition, body in statement.whens:
-        if await truth_of(frame, condition):
-            return await run_body(frame, body)
-    if statement.otherwise is None:
-        raise QueryError("case not found", "20000", hint="CASE statement is missing ELSE part.")
-    return await run_body(frame, statement.otherwise)
-
-
-def _goes_on(signal: Signal, label: str) -> bool:
+def goes_on(signal: Signal, label: str) -> bool:
     """Whether a loop runs again after its body gave this."""
     return signal is None or (isinstance(signal, Leave) and signal.again and signal.label in ("", label))
 
 
-def _after(signal: Signal, label: str) -> Signal:
+def after_loop(signal: Signal, label: str) -> Signal:
     """The signal that a loop ended by `signal` passes to the enclosing statements."""
     return None if isinstance(signal, Leave) and not signal.again and signal.label in ("", label) else signal
 
 
-async def _loop(frame: Frame, statement: syntax.Loop) -> Signal:
-    while statement.condition is None or await truth_of(frame, statement.condition):
-        signal = await run_body(frame, statement.body)
-        if not _goes_on(signal, statement.label):
-            return _after(signal, statement.label)
-        yield_point()
-    return None
-
-
-async def _for_range(frame: Frame, statement: syntax.ForRange) -> Signal:
+async def numbers_of(frame: Frame, statement: syntax.ForRange) -> Sequence[int]:
+    """The values of a FOR loop's variable. Raises: 22004, 22023."""
     bounds = []
     for fragment, word in (
         (statement.lower, "lower bound"),
@@ -202,18 +175,7 @@ async def _for_range(frame: Frame, statement: syntax.ForRange) -> Signal:
     lower, upper, step = bounds
     if step <= 0:
         raise QueryError("BY value of FOR loop must be greater than zero", "22023")
-    numbers = range(lower, upper - 1, -step) if statement.reverse else range(lower, upper + 1, step)
-    found = False
-    for number in numbers:
-        found = True
-        frame.values[statement.slot] = number
-        signal = await run_body(frame, statement.body)
-        if not _goes_on(signal, statement.label):
-            _set_found(frame, true=True)
-            return _after(signal, statement.label)
-        yield_point()
-    _set_found(frame, true=found)
-    return None
+    return range(lower, upper - 1, -step) if statement.reverse else range(lower, upper + 1, step)
 
 
 async def _for_rows(frame: Frame, statement: syntax.ForRows) -> Signal:
@@ -249,10 +211,10 @@ async def _each_fetched(frame: Frame, statement: syntax.ForRows, cursor: Any) ->
     while rows := await cursor.forward(1):
         found = True
         put_row(frame, statement.into, cursor.columns, rows[0])
-        signal = await run_body(frame, statement.body)
-        if not _goes_on(signal, statement.label):
+        signal = await _run_body(frame, statement.body)
+        if not goes_on(signal, statement.label):
             _set_found(frame, true=True)
-            return _after(signal, statement.label)
+            return after_loop(signal, statement.label)
     if not found:
         put_row(frame, statement.into, cursor.columns, None)
     _set_found(frame, true=found)
@@ -264,10 +226,10 @@ async def _each(
 ) -> Signal:
     for row in rows:
         put_row(frame, statement.into, columns, row)
-        signal = await run_body(frame, statement.body)
-        if not _goes_on(signal, statement.label):
+        signal = await _run_body(frame, statement.body)
+        if not goes_on(signal, statement.label):
             _set_found(frame, true=True)
-            return _after(signal, statement.label)
+            return after_loop(signal, statement.label)
         yield_point()
     if not rows and isinstance(statement, syntax.ForRows):
         put_row(frame, statement.into, columns, None)
@@ -310,12 +272,6 @@ def _slice(array: Array, dims: Sequence[int], size: int, start: int) -> tuple[Ar
 
 def _one_column(type_oid: int) -> tuple[OutputColumn, ...]:
     return (OutputColumn(ColumnId(0), "", type_oid),)
-
-
-async def _exit(frame: Frame, statement: syntax.Exit) -> Signal:
-    if statement.condition is None or await truth_of(frame, statement.condition):
-        return Leave(statement.label, statement.again)
-    return None
 
 
 # ---- results -------------------------------------------------------------------------------------
@@ -446,14 +402,6 @@ async def _end_transaction(frame: Frame, statement: syntax.EndTransaction) -> Si
     return None
 
 
-def _plain(do: Callable[[Frame, Any], Awaitable[None]]) -> Do:
-    async def run(frame: Frame, statement: Any) -> Signal:
-        await do(frame, statement)
-        return None
-
-    return run
-
-
 async def _fetch(frame: Frame, statement: syntax.Fetch) -> None:
     rows = await cursors.fetch(frame, statement)
     if statement.into is not None:
@@ -462,25 +410,19 @@ async def _fetch(frame: Frame, statement: syntax.Fetch) -> None:
     _set_found(frame, true=bool(rows.rows))
 
 
-_STATEMENTS: Final[dict[type, tuple[Do, str]]] = {
+STATEMENTS: Final[dict[type, tuple[Do, str]]] = {
     syntax.Block: (block, "statement block"),
-    syntax.Assign: (_assign, "assignment"),
-    syntax.If: (_if, "IF"),
-    syntax.Case: (_case, "CASE"),
-    syntax.Loop: (_loop, "LOOP"),
-    syntax.ForRange: (_for_range, "FOR with integer loop variable"),
     syntax.ForRows: (_for_rows, "FOR over SELECT rows"),
     syntax.Foreach: (_foreach, "FOREACH over array"),
-    syntax.Exit: (_exit, "EXIT"),
     syntax.Return: (_return, "RETURN"),
     syntax.ReturnNext: (_return_next, "RETURN NEXT"),
     syntax.ReturnQuery: (_return_query, "RETURN QUERY"),
-    syntax.Raise: (_plain(do_raise), "RAISE"),
-    syntax.Assert: (_plain(do_assert), "ASSERT"),
+    syntax.Raise: (do_raise, "RAISE"),
+    syntax.Assert: (do_assert, "ASSERT"),
     syntax.Run: (_run, "SQL statement"),
-    syntax.Diagnostics: (_plain(do_diagnostics), "GET DIAGNOSTICS"),
-    syntax.Open: (_plain(cursors.do_open), "OPEN"),
-    syntax.Fetch: (_plain(_fetch), "FETCH"),
-    syntax.Close: (_plain(cursors.do_close), "CLOSE"),
+    syntax.Diagnostics: (do_diagnostics, "GET DIAGNOSTICS"),
+    syntax.Open: (cursors.do_open, "OPEN"),
+    syntax.Fetch: (_fetch, "FETCH"),
+    syntax.Close: (cursors.do_close, "CLOSE"),
     syntax.EndTransaction: (_end_transaction, "COMMIT"),
 }
