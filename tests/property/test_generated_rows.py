@@ -59,6 +59,8 @@ async def outcome(session: Session, prepared: Any, params: list[Any]) -> tuple[A
         rows = await session.fetch_all(await session.run(prepared, params))
         return repr(rows), dict(session.transaction().writes.values.items())
     except DatabaseError as error:
+        if error.sqlstate.startswith("22"):  # of two such errors, the operators first raise that of the parameters
+            return "22", None
         return error.sqlstate, error.message, error.detail
     finally:
         await session.rollback()
