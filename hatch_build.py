@@ -43,7 +43,7 @@ COMPILED: Final = {
         "weights"
     ),
     "shard.leader": (
-        "commits endings garbage inbox leader locking locks marks reads request_rate resolution service validation "
+        "commits endings garbage inbox leader local locking locks marks reads request_rate resolution service validation "
         "verdicts"
     ),
     "shard.oracle": "authority client cluster_time timeline timestamps",

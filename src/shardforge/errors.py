@@ -168,6 +168,13 @@ def serialization_failure(detail: str = "", *, cause: str = "update") -> Transac
     )
 
 
+def declared_dead() -> TransactionError:
+    """The error of whatever a process does after it was taken off the roster."""
+    return TransactionError(
+        "terminating connection because this node was cut off from the cluster", "57P01", hint="Connect again."
+    )
+
+
 def internal_error(error: BaseException) -> DatabaseError:
     """The error that a client gets for a bug of ours; the log has the rest."""
     return DatabaseError(

@@ -137,7 +137,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "children looked for in the snapshot": (
         scenes.a_child_is_newer_than_the_snapshot_of_a_delete,
-        mutated(ReferringRows._newest, "run.transaction = reader", "pass"),
+        mutated(ReferringRows._newest, "run.reader = reader", "pass"),
     ),
     "lost locks not checked": (
         scenes.a_writer_loses_its_lock,

@@ -33,7 +33,7 @@ from shardforge.shard.router import Router
 from shardforge.shard.wire import ANSWERS, METHOD, MOVED, WORKING, decode, encode
 
 if TYPE_CHECKING:
-    from shardforge.shard.leader.leader import Leader
+    from shardforge.shard.leader.local import LocalLeader
 
 A = TypeVar("A", bound=Answer)
 
@@ -61,7 +61,12 @@ class Shard:
     """The handle of a shard under one leader, or of a span while no leader is known."""
 
     def __init__(
-        self, client: ShardClient, descriptor: ShardDescriptor, age: int, node: int = 0, leader: Leader | None = None
+        self,
+        client: ShardClient,
+        descriptor: ShardDescriptor,
+        age: int,
+        node: int = 0,
+        local: LocalLeader | None = None,
     ) -> None:
         self.id = descriptor.id
         self.descriptor = descriptor
@@ -70,8 +75,9 @@ class Shard:
         self.age = age
         """The newest tenure that was heard of in the span."""
         self.tenure = age if node else 0
-        self.leader = leader
-        """The leader, if it is in this process."""
+        self.local = local
+        """The door to the leader, if that is in this process."""
+        self.leader = None if local is None else local.leader
         self.retired = False
         self.recovering_at = 0.0
         """When the span's next leader last said that it is still finding its intents."""
@@ -91,7 +97,7 @@ class Shard:
 
     def retire(self) -> None:
         """Another handle has taken the place of this one."""
-        self.retired, self.leader, self._copy = True, None, None
+        self.retired, self.local, self.leader, self._copy = True, None, None, None
         self._retirement.send()
         for sent in self._sent:
             settle(sent, MOVED)
@@ -309,14 +315,14 @@ class ShardClient:
 
     # ---- the map ---------------------------------------------------------------------------------
 
-    def learn(self, location: Location, leader: Leader | None = None) -> None:
+    def learn(self, location: Location, local: LocalLeader | None = None) -> None:
         """A leader has said what it leads."""
         span = location.descriptor.span
         if not location.tenure:
             for shard, _, _ in self.router.shards_of(span.start, span.end):
                 shard.recovering_at = self.now()
         elif all(shard.age < location.tenure for shard, _, _ in self.router.shards_of(span.start, span.end)):
-            self._install(Shard(self, location.descriptor, location.tenure, location.node, leader))
+            self._install(Shard(self, location.descriptor, location.tenure, location.node, local))
 
     def seed(self, descriptors: Iterable[ShardDescriptor]) -> None:
         """Name the shards of spans of which nothing is known."""

@@ -149,6 +149,10 @@ class ShardReader:
         found = mvcc.version_at(self.engine, key, timestamp)
         return ABSENT if found is None else (found.timestamp, found.value)
 
+    def newest_in(self, start: bytes, end: bytes) -> list[Pair]:
+        """The newest applied rows of a span that has few."""
+        return [(key, value) for key, _, value in mvcc.scan(self.replica.engine, start, end, INFINITY)]
+
     def intents(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, Intent]]:
         """The intents of a span in key order, or against it. It yields."""
         for key, data in mvcc.intents(Sparse(self.engine), start, end, reverse=reverse):

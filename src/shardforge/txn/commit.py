@@ -22,8 +22,7 @@ from shardforge.scheduler.yielding import each, preemptible
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import KeyValue, Outcome
 from shardforge.shard.descriptor import Span
-from shardforge.shard.leader.commits import try_commit
-from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
+from shardforge.shard.leader.local import CHECKS_A_TURN, LOCKS_A_TURN, LocalLeader, lost_locks
 from shardforge.shard.leader.messages import (
     Call,
     Check,
@@ -38,7 +37,6 @@ from shardforge.shard.leader.messages import (
     ReadKeys,
     Reads,
 )
-from shardforge.shard.leader.validation import CHECKS_A_TURN
 from shardforge.shard.leader.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
 from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command, largest_value
 from shardforge.txn.bulk.loaded import announce_loaded, stage
@@ -86,7 +84,7 @@ class CommitProcess:
         self._transaction = transaction
         self._anchor = b""
         """The written key beside which the record is. It is chosen once."""
-        self._leader: Leader | None = None
+        self._leader: LocalLeader | None = None
         self._timestamp = Timestamp(0)
         """The timestamp of an entry without a record; see `try_commit`."""
         self._recorded = False
@@ -119,7 +117,7 @@ class CommitProcess:
             return False
         writes: list[KeyValue] = list(values.items())
         home = router.shard_of(writes[0][0])
-        leader = home.leader
+        leader = home.local
         if leader is None or (shards and home not in shards) or not fits_one_command(writes) or self._is_early(home):
             return False
         for key, _ in writes:
@@ -132,7 +130,7 @@ class CommitProcess:
                 return False
         transaction.row_locks.enter(transaction, home)
         self._leader = leader
-        self._timestamp = try_commit(leader, transaction.id, shards[home], writes, reads, self._ordered_here)
+        self._timestamp = leader.try_commit(transaction.id, shards[home], writes, reads, self._ordered_here)
         if self._timestamp:
             self._anchor = writes[0][0]
             transaction.become(TxnState.MARKING)
@@ -141,15 +139,15 @@ class CommitProcess:
     def _ordered_here(self, outcome: Outcome) -> None:
         leader = self._leader
         assert leader is not None, "it has ordered the entry"
-        if outcome is Outcome.APPLIED and not leader.over:
+        failure = leader.failure(outcome)
+        if failure is None:
             self._coordinator.forget(self._transaction)
             self._decided(Committed(self._timestamp))
             self._answer(None)
             return
         if outcome is Outcome.NO_ROOM:
-            _ = self._coordinator.tasks.spawn(self._end(ABORTED, leader.failure(outcome)))
+            _ = self._coordinator.tasks.spawn(self._end(ABORTED, failure))
             return
-        leader.leaders.renew(leader)
         _ = self._coordinator.tasks.spawn(self._run())
 
     def _is_large(self) -> bool:
@@ -164,7 +162,7 @@ class CommitProcess:
         """Whether the client is answered before a majority has the decision. The catalog and files wait for it."""
         if not self._coordinator.asynchronous or self._transaction.streamed is not None:
             return False
-        alone = home.leader is not None and home.leader.replica.alone
+        alone = home.local is not None and home.local.applied.replica.alone
         return (
             not alone
             and home.id != META_SHARD
@@ -381,7 +379,7 @@ class CommitProcess:
 def _fitness(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
     """The anchor's writes need no intents, and a shard that is led here needs no messages."""
     shard, writes = part
-    return largest_value(writes) > COMMAND_BYTES_MAX, shard.leader is not None, len(writes)
+    return largest_value(writes) > COMMAND_BYTES_MAX, shard.local is not None, len(writes)
 
 
 def _few_reads(reads: ReadSet, snapshot: Timestamp, span: Span) -> Reads | None:

@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.ids import Timestamp
 from shardforge.shard.client import Shard
-from shardforge.shard.leader.leader import Holder, Leader
+from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.locks import LockStrength
-from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 
@@ -37,29 +36,16 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
     shards: dict[Shard, list[bytes]] = {}
     for key in keys:
         shards.setdefault(shard_of(key), []).append(key)
-    deleted: dict[bytes, int] = {}
-    places: list[tuple[Leader, Holder, list[bytes]]] = []
+    places: list[tuple[LocalLeader, list[bytes]]] = []
     for shard, wanted in shards.items():
-        leader, holder = shard.leader, transaction.row_locks.holder_at(transaction, shard)
-        if leader is None or holder is None or not leader.lease.held() or not leader.locks.are_free(wanted):
+        if shard.local is None or not transaction.row_locks.enters_here(transaction, shard):
             return False
-        try:
-            found = leader.deletions(wanted)
-        except DamageError:
-            found = None
-        if found is None:
+        since = shard.local.vacant_since(wanted)
+        if since is None or (since > transaction.snapshot and transaction.isolation is not Isolation.READ_COMMITTED):
             return False
-        deleted.update(found)
-        places.append((leader, holder, wanted))
-    if (
-        deleted
-        and transaction.isolation is not Isolation.READ_COMMITTED
-        and max(deleted.values()) > transaction.snapshot
-    ):
-        return False
-    for leader, holder, wanted in places:
-        leader.locks.acquire_all(wanted, transaction.id, LockStrength.UPDATE)
-        holder.locks.set_all(wanted, 0)
+        places.append((shard.local, wanted))
+    for leader, wanted in places:
+        leader.lock_vacant(transaction.id, transaction.row_locks.next_step(), wanted)
     locks.set_all(keys, _VACANT)
     return True
 

@@ -19,8 +19,7 @@ from shardforge.shard.client import Shard, ShardClient, ask_all
 from shardforge.shard.command import Clear
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START
 from shardforge.shard.files import ReadOnly
-from shardforge.shard.leader.endings import try_finish
-from shardforge.shard.leader.leader import LOCKS_A_TURN
+from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import Describe, Finish, Order, ReadKeys
 from shardforge.shard.leader.verdicts import ABORTED, Verdict, timestamp_of
@@ -174,7 +173,7 @@ class Coordinator:
 
     def try_newest(self, key: bytes) -> Entry | None:
         """The newest committed version, if that is known without waiting."""
-        leader = self.router.shard_of(key).leader
+        leader = self.router.shard_of(key).local
         return leader.try_newest(key) if leader is not None and self._serves() else None
 
     def newest_timestamp(self) -> Timestamp:
@@ -256,11 +255,8 @@ class Coordinator:
         self.forget(transaction)
         left: dict[Shard, Timestamp] = {}
         for shard, lock_epoch in locks.present().items():
-            leader = shard.leader
-            here = leader is not None and leader.open and not ahead and not locks.abandoned
-            if leader is not None and here and checked:
-                here = leader.lease.held() and leader.stands(txn, lock_epoch)
-            if leader is None or not here or not try_finish(leader, txn, verdict):
+            leader = None if ahead or locks.abandoned else shard.local
+            if leader is None or not leader.try_finish(txn, verdict, lock_epoch if checked else None):
                 left[shard] = lock_epoch if checked else INFINITY
         if not left:
             return

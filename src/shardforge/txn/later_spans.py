@@ -53,7 +53,7 @@ class LaterSpans:
         for other in list(self._numbers):
             if other is shard or other in self._sent or len(self._sent) >= SHARDS_MAX:
                 continue
-            if other.retired or not other.tenure or other.leader is not None or other.reader(self._timestamp):
+            if other.retired or not other.tenure or other.local is not None or other.reader(self._timestamp):
                 continue
             numbers = self.of(other, current)
             if numbers:

@@ -14,14 +14,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
-from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError, declared_dead
 from shardforge.ids import NodeId
 from shardforge.rpc.calls import Method, packed, unpacked
 from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.shard.client import PAUSE_SECONDS_MIN, UNREACHABLE_SECONDS
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.messages import Join, Leave, Renew
-from shardforge.shard.leader.service import declared_dead
 from shardforge.shard.oracle.authority import LEASE_SECONDS
 from shardforge.shard.services import ShardServices
 from shardforge.txn.snapshots import Snapshots

@@ -45,7 +45,7 @@ class Newest(Reader):
         """Whether a statement's only key has to be asked of another process. It is `missing` then."""
         if key is None or key in self.writes.values or not (self._within is None or self._within.sees_newest):
             return False
-        self.missing = key if self._coordinator.router.shard_of(key).leader is None else None
+        self.missing = key if self._coordinator.router.shard_of(key).local is None else None
         return self.missing is not None
 
     def fetch(self) -> Fetch | None:
@@ -54,7 +54,7 @@ class Newest(Reader):
         if key is None:
             return None
         shard = self._coordinator.router.shard_of(key)
-        return Fetch(self, shard, key) if shard.tenure and shard.leader is None else None
+        return Fetch(self, shard, key) if shard.tenure and shard.local is None else None
 
     def _value(self, key: bytes) -> bytes | None:
         within, fetched = self._within, self.fetched

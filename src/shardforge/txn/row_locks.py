@@ -18,7 +18,7 @@ from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import ended
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.descriptor import Span
-from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder
+from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import (
     Call,
@@ -33,7 +33,6 @@ from shardforge.shard.leader.messages import (
     Unlock,
 )
 from shardforge.shard.router import Router
-from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import ABSENT, Entry
 from shardforge.txn.rows import HeldLock
 
@@ -136,15 +135,12 @@ class RowLocks:
 
     # ---- taking ----------------------------------------------------------------------------------
 
-    def holder_at(self, transaction: Transaction, shard: Shard) -> Holder | None:
-        """Its holder at a leader in this process that can lock for it without a call."""
-        leader = shard.leader
-        if leader is None or not leader.open or self._returned:
-            return None
-        self.enter(transaction, shard, leader.lock_epoch)
-        holder = leader.holder(self._txn)
-        holder.step = self.next_step()
-        return holder
+    def enters_here(self, transaction: Transaction, shard: Shard) -> bool:
+        """Enter a shard whose leader is in this process, if that can lock without a call."""
+        lock_epoch = None if shard.local is None or self._returned else shard.local.lock_epoch
+        if lock_epoch is not None:
+            self.enter(transaction, shard, lock_epoch)
+        return lock_epoch is not None
 
     async def take(
         self, transaction: Transaction, key: bytes, strength: LockStrength, wait: LockWaitPolicy
@@ -185,7 +181,7 @@ class RowLocks:
 
     def _give_up(self, shard: Shard, keys: Sequence[bytes]) -> None:
         """A call has failed or was cancelled. The leader may have granted it all the same."""
-        self.abandoned |= shard.leader is None
+        self.abandoned |= shard.local is None
         for key in keys:
             self.restore(key)
 
@@ -229,7 +225,7 @@ class RowLocks:
         wanted: dict[tuple[Shard, LockStrength], list[bytes]] = {}
         for key, strength in rows.items():
             shard = self._coordinator.router.shard_of(key)
-            if shard.leader is None and not self.is_ahead(key):
+            if shard.local is None and not self.is_ahead(key):
                 wanted.setdefault((shard, strength), []).append(key)
         return [
             (shard, strength, keys[first : first + KEYS_A_CALL])
@@ -290,11 +286,8 @@ class RowLocks:
             self._ahead.pop(key, None)
         if self.referenced:
             self.referenced.discard(key)
-        kept, leader = None if held is None else held.strength, shard.leader
-        if leader is not None and leader.open and not self._returned:
-            holder = leader.holders.get(self._txn)
-            if holder is not None:
-                leader.give_back(holder, key, kept)
+        kept = None if held is None else held.strength
+        if shard.local is not None and not self._returned and shard.local.try_unlock(self._txn, key, kept):
             return
         if not self._returned:
             self._returned = {}
@@ -331,9 +324,8 @@ def try_fetch(router: Router[Shard], keys: Sequence[bytes]) -> None:
     for key in keys:
         wanted.setdefault(router.shard_of(key), []).append(key)
     for shard, some in wanted.items():
-        if shard.leader is not None:
-            with suppress(DamageError):  # the call for that key alone waits for the repair
-                shard.leader.fetch(some)
+        if shard.local is not None:
+            shard.local.prefetch(some)
 
 
 def current_shards(router: Router[Shard], lock_epochs: dict[Shard, Timestamp]) -> dict[Shard, Timestamp]:

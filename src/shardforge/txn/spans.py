@@ -19,8 +19,8 @@ from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import takes_long, yield_now, yield_point
 from shardforge.shard.client import Shard
 from shardforge.shard.command import KeyValue
+from shardforge.shard.leader.local import INTENTS_MAX
 from shardforge.shard.leader.messages import MovedError, Scanned, ScanPastDamage, ScanSpans
-from shardforge.shard.leader.reads import INTENTS_MAX
 from shardforge.shard.reader import ShardReader, overlaid
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -258,7 +258,7 @@ class SpanScan(Scan):
         if self._later is not None and await self._later.arrive(shard):
             return
         numbers: list[int] = []
-        asked, remote = [(self._low, self._high)], shard.leader is None
+        asked, remote = [(self._low, self._high)], shard.local is None
         # A message costs as much as many rows, so pages grow faster than goals do.
         size = min(max(goal, self._page), CHUNK_MAX)
         data = self._remote_filter.data if remote and self._remote_filter is not None else b""

@@ -19,7 +19,7 @@ from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, free_later, takes_long, yield_now, yield_point
 from shardforge.shard.descriptor import META_START
-from shardforge.shard.leader.leader import LOCKS_A_TURN
+from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import LockWaitPolicy
 from shardforge.shard.oracle.timeline import Timeline
@@ -342,7 +342,7 @@ class Transaction(Reader):
 
     def must_ask(self, key: bytes, strength: LockStrength) -> bool:
         """Whether a row is worth locking ahead: only a leader in another process knows it, and has not been asked."""
-        if self._coordinator.router.shard_of(key).leader is not None or self.row_locks.is_ahead(key):
+        if self._coordinator.router.shard_of(key).local is not None or self.row_locks.is_ahead(key):
             return False
         return not self._has_own(key, strength) and not self._is_intent(key)
 
@@ -354,7 +354,7 @@ class Transaction(Reader):
         if self._is_intent(key) or (existing and self.isolation is not Isolation.READ_COMMITTED):
             return None  # its snapshot decides whether there is a row
         locks, shard = self.row_locks, self._coordinator.router.shard_of(key)
-        leader, last = shard.leader, locks.last
+        leader, last = shard.local, locks.last
         if last is not None and last[0] == key and self._holds(key, strength) and not locks.has_ahead:
             return self._locked(key, last[1], strength, policy)
         newest = locks.from_ahead(key, strength) if leader is None else leader.try_newest(key)
@@ -364,10 +364,10 @@ class Transaction(Reader):
             if leader is None:
                 locks.restore(key)
             return Locked(key, granted=False, value=None, changed=False)
-        if leader is not None:
-            holder = locks.holder_at(self, shard)
-            if holder is None or not leader.take(holder, key, strength, newest[0]):
-                return None
+        if leader is not None and not (
+            locks.enters_here(self, shard) and leader.try_lock(self.id, locks.next_step(), key, strength, newest[0])
+        ):
+            return None
         self._note_lock(key, strength, newest[0])
         return self._locked(key, newest, strength, policy)
 

@@ -331,3 +331,10 @@ def test_restores_renumber_each_field_that_names_an_object() -> None:
             assert field in others or re.search(rf"\b{field}=", numbers), (
                 f"{name}.{field}: restored objects get new oids. Renumber it in catalog/numbers.py, or list it above."
             )
+
+
+def test_transactions_and_sql_do_not_reach_past_the_door_of_a_leader() -> None:
+    """The import contract cannot see attributes."""
+    above = [file for file in FILES if file.relative_to(SOURCE).parts[0] in ("txn", "sql")]
+    texts = {file: re.sub(r"shardforge[.\w]+|`.*?`", "", file.read_text(encoding="utf-8")) for file in above}
+    assert [file.name for file, text in texts.items() if re.search(r"\.leader\b", text)] == []

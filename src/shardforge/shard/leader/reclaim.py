@@ -21,6 +21,7 @@ from shardforge.scheduler.yielding import ROWS, preemptible, yield_now
 from shardforge.shard.command import Miss, Outcome
 from shardforge.shard.leader.bulk_loads import back_to_streaming
 from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import Location, MovedError
 from shardforge.shard.leader.recovery import recover_marks
@@ -66,7 +67,7 @@ async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
                 leaders.host.resign_where_damaged()
             await leaders.clock.sleep(pause)
             pause = min(2 * pause, AGAIN_SECONDS_MAX)
-    leaders.client.learn(leader.location, leader)
+    leaders.client.learn(leader.location, LocalLeader(leader))
     # A process that joins from now on has no lock of an earlier leader: these grant none without their lease.
     members = leader.oracle.members
     asked = {start: leader.tasks.spawn(_claims_of(leader, start, node)) for start, node in members.items()}

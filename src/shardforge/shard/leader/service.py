@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from shardforge.errors import TransactionError
+from shardforge.errors import declared_dead
 from shardforge.ids import NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
@@ -246,10 +246,3 @@ class Leaders:
         await self._inbox.stop()
         for leader in ended:
             await leader.tasks.stop()
-
-
-def declared_dead() -> TransactionError:
-    """The error of whatever a process does after it was taken off the roster."""
-    return TransactionError(
-        "terminating connection because this node was cut off from the cluster", "57P01", hint="Connect again."
-    )

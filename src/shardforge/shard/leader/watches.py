@@ -19,6 +19,7 @@ from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
 from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import Pull, Pulled
 from shardforge.shard.leader.service import Leaders
@@ -118,9 +119,10 @@ def _marks(leader: Leader, call: Pull) -> list[PendingCommit]:
     ]
 
 
-def watch_of(leader: Leader, node: NodeId, subscriber: int) -> Watch | None:
+def watch_of(leader: Leader | LocalLeader, node: NodeId, subscriber: int) -> Watch | None:
     """A subscriber's watch at a leader."""
-    return next((one for one in leader.listeners if isinstance(one, Watch) and one.owner == (node, subscriber)), None)
+    listeners = (leader.leader if isinstance(leader, LocalLeader) else leader).listeners
+    return next((one for one in listeners if isinstance(one, Watch) and one.owner == (node, subscriber)), None)
 
 
 class Watches:

@@ -38,7 +38,7 @@ async def amount_in(
         calls: list[tuple[Shard, Measure]] = []
         for shard, parts in shards.items():
             call = Measure(parts, owned, count, enough)
-            reader = shard.copy if isinstance(shard, FollowedShard) else shard.leader
+            reader = shard.copy if isinstance(shard, FollowedShard) else shard.local and shard.local.applied
             if reader is None or not reader.is_current():
                 calls.append((shard, call))
                 continue

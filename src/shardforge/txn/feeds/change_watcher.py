@@ -168,7 +168,7 @@ class ChangeWatcher:
                 spans, until = gap.spans + part.spans, max(gap.until, answer.floor)
                 self.gap = Gap(_joined(spans), gap.since, until, gap.overflowed or bool(part.watch))
             part.watch, part.taken = answer.watch, 0
-            part.here = None if shard.leader is None else watch_of(shard.leader, self._node, self._number)
+            part.here = None if shard.local is None else watch_of(shard.local, self._node, self._number)
         if answer.hints:
             part.taken += len(answer.hints)
             self._deliver(answer.hints if owns is None else [hint for hint in answer.hints if owns(hint[1])])
@@ -214,10 +214,9 @@ class ChangeWatcher:
 
 def _is_quiet(shard: Shard, part: _Part, timestamp: Timestamp) -> bool:
     """Whether a leader in this process has nothing to tell. Queries pull, and a node may lead many shards."""
-    leader, watch = shard.leader, part.here
-    if leader is None or watch is None or watch.ended or watch.hints or leader.pending.commits:
-        return False
-    return leader.reads_at(timestamp)
+    watch = part.here
+    reader = None if watch is None or watch.ended or watch.hints else shard.reader(timestamp)
+    return shard.local is not None and reader is not None and not reader.pending.commits
 
 
 def _joined(spans: Sequence[Bounds]) -> list[Bounds]:

@@ -27,7 +27,6 @@ from shardforge.errors import DatabaseError, QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.ports import Clock
 from shardforge.shard.oracle.horizon import HOLDS_START, ProtectedTimestamp, decode_hold
-from shardforge.storage import mvcc
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
@@ -88,12 +87,12 @@ class Holds:
         """At the controller: end the holds that nobody renews, until cancelled."""
         while True:
             await self._clock.sleep(LOOK_SECONDS)
-            leader = self._coordinator.router.shard_of(HOLDS_START).leader
+            leader = self._coordinator.router.shard_of(HOLDS_START).local
             if leader is None:
                 continue
             try:  # a transaction would draw timestamps in an idle cluster
-                stored = mvcc.scan(leader.replica.engine, HOLDS_START, _HOLDS_END, INFINITY)
-                rows = {_name_of(key): decode_hold(value) for key, _, value in stored}
+                stored = leader.applied.newest_in(HOLDS_START, _HOLDS_END)
+                rows = {_name_of(key): decode_hold(value) for key, value in stored}
                 self._notice(rows)
                 for name, hold in rows.items():
                     if self._coordinator.oracle.has_expired(hold.renewed, hold.expires_us):

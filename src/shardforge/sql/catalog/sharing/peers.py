@@ -7,11 +7,10 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, declared_dead
 from shardforge.ports import Clock
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.leader.service import declared_dead
 from shardforge.txn.membership import Membership
 
 A = TypeVar("A")

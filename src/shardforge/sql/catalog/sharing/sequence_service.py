@@ -155,7 +155,7 @@ class SequenceStore:
         if spare is not None and (spare.count or spare.statement_us == statement_us):
             return False  # a loop draws many values at once
         services = self._store.services
-        remote = shard.leader is None and shard.node == services.controller
+        remote = shard.local is None and shard.node == services.controller
         return remote and services.host.gate.allows(ClusterVersion.V0_4)
 
     async def draw_with_locks(

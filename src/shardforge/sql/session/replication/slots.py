@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError, QueryError, unsupported
-from shardforge.ids import INFINITY, Timestamp
+from shardforge.ids import Timestamp
 from shardforge.rpc.calls import NOTHING
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions, advanced, lowest_row
@@ -33,7 +33,6 @@ from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
-from shardforge.storage import mvcc
 from shardforge.versions import ClusterVersion
 
 LOOK_SECONDS: Final = 5.0
@@ -216,14 +215,10 @@ async def keep_slots(instance: Instance) -> None:
     instance.slot_states = []
     while True:
         await instance.clock.sleep(LOOK_SECONDS)
-        leader = coordinator.router.shard_of(slots.PREFIX).leader
+        leader = coordinator.router.shard_of(slots.PREFIX).local
         try:  # a transaction would draw timestamps in an idle cluster
-            rows = (
-                []
-                if leader is None
-                else mvcc.scan(leader.replica.engine, slots.PREFIX, prefix_end(slots.PREFIX), INFINITY)
-            )
-            found = [slots.decode_slot(value) for _, _, value in rows]
+            rows = [] if leader is None else leader.applied.newest_in(slots.PREFIX, prefix_end(slots.PREFIX))
+            found = [slots.decode_slot(value) for _, value in rows]
             used = {one.slot for process in await SENDING.ask_all(instance, None) for one in process} if found else ()
             instance.slot_states = [SlotState(slot, _age(instance, slot), slot.name in used) for slot in found]
             limit = instance.config.replication.slot_keep_sec
