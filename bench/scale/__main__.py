@@ -20,7 +20,8 @@ from statistics import median
 from typing import NamedTuple
 
 from bench.report import Report
-from bench.scale.clusters import Cluster, Shape, started
+from bench.scale.clusters import Cluster, started
+from bench.scale.shapes import Shape
 
 HERE = Path(__file__).parent
 GROW_STEP_SECONDS = 30
@@ -84,6 +85,8 @@ def main() -> None:
                 print(f"{name} has its {schema} after {time.monotonic() - begun:.0f} s", flush=True)
                 if not cluster.shape.shards:
                     grow(cluster, its_loads[0], args.grow_seconds)
+                lone.read_rows(script)
+                cluster.read_rows(script)
                 for load in its_loads:
                     ratio = ratios[name, load] = compare(report, name, load, (lone, cluster), args)
                     if name != args.beside and (other := ratios.get((args.beside, load))):

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import msgspec
 import psycopg
 
+from bench.scale.shapes import Shape
 from bench.servers import Running, start_shardforge
 from shardforge.cli.cluster import ask_status
 from shardforge.cli.remote import Remote
@@ -36,23 +37,9 @@ _SETTINGS = {
     # Processes that share a core miss heartbeats which they would not miss on a core of their own.
     "SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "2000",
 }
+_KEYS = {"accounts": {"account": ["id"]}, "tenants": {"product": ["shop", "id"], "sale": ["shop", "id"]}}
+"""The tables of each schema, with their primary keys."""
 _SPREAD_BY_HAND = {"SHARDFORGE_SHARDING_REST_SEC": "2"}
-
-
-class Shape(NamedTuple):
-    """How many machines a cluster has, how many processes each of them, and how many shards of rows."""
-
-    machines: int
-    processes: int
-    shards: int
-    """0: it begins with one, and splits and spreads it by itself."""
-
-    @classmethod
-    def parse(cls, text: str) -> Shape:
-        """From MACHINES:SHARDS or MACHINESxPROCESSES:SHARDS. SHARDS may be "auto"."""
-        nodes, shards = text.split(":")
-        machines, _, processes = nodes.partition("x")
-        return cls(int(machines), int(processes or 1), 0 if shards == "auto" else int(shards))
 
 
 class Cost(NamedTuple):
@@ -130,6 +117,15 @@ class Cluster:
             before = places
             time.sleep(STILL_SECONDS)
         sys.exit("the shards did not settle")
+
+    def read_rows(self, schema: Path) -> None:
+        """Read every row by its key. A lone node has the loaded rows in its cache, and a moved shard has not."""
+        with psycopg.connect(self.machines[0].dsn, autocommit=True) as connection:
+            for table, key in _KEYS[schema.stem].items():
+                keys = connection.execute(f"SELECT {', '.join(key)} FROM {table}").fetchall()
+                condition = " AND ".join(f"{column} = %s" for column in key)
+                with connection.cursor() as cursor:
+                    cursor.executemany(f"SELECT * FROM {table} WHERE {condition}", keys)
 
     def run(self, script: Path, transactions: int) -> int:
         """Run about so many transactions of a pgbench script; how many they were."""

@@ -1,0 +1,88 @@
+"""What one transaction of a load costs on a cluster."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from statistics import mean, median
+from typing import Any
+
+from bench.cores.clients import LOADS, Client, Script
+from bench.cores.cluster import Cluster
+
+Metrics = dict[str, Any]
+
+LONE_CLIENTS = 8
+LONE_TRANSACTIONS = 6
+
+
+class Measurement:
+    """One load on a cluster. It connects its clients, and warms up for half a round."""
+
+    def __init__(self, cluster: Cluster, load: str, clients: int, length: float) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._script = Script(load)
+        self._clients = cluster.connect(self._script, clients)
+        self._transactions = int(LOADS[load].transactions * length)
+        self._run(self._clients, self._transactions // 2)
+
+    def round(self) -> Metrics:
+        """The rate of all clients, and the counts for one transaction."""
+        return self._run(self._clients, self._transactions, dumps=True)
+
+    def in_sequence(self) -> Metrics:
+        """The round trips between nodes, and the syncs, that a lone client waits for: means over all nodes."""
+        found = {"round_trips": self._lone_ms(hop=0.5e-3, sync=0), "syncs": self._lone_ms(hop=0, sync=1e-3)}
+        self._world.rest(0.1)
+        return found
+
+    def _lone_ms(self, hop: float, sync: float) -> float:
+        """The wait of a lone client where nothing else takes time."""
+        lone = self._clients[:: max(1, len(self._clients) // LONE_CLIENTS)]
+        with self._world.timed(hop=hop, sync=sync, think=0, work=0, kernel=0):
+            self._world.rest(0.1)
+            return round(mean(self._run([client], LONE_TRANSACTIONS)["mean_ms"] for client in lone), 1)
+
+    def _run(self, clients: Sequence[Client], transactions: int, *, dumps: bool = False) -> Metrics:
+        """The metrics of so many transactions. They are taken while all clients are at work."""
+        world, script = self._world, self._script
+        script.fill(transactions + 3 * len(clients))
+        for client in clients:
+            client.begin()
+        world.run_until(lambda: len(script.waits) >= 2 * len(clients))
+        world.traffic, script.waits = [], []
+        before, began, busy = self._cluster.totals(), world.now, {core: core.busy for core in world.cores}
+        if dumps:
+            os.getpgrp()  # callgrind counts from this call to the next
+        world.run_until(lambda: not script.unsent)
+        if dumps:
+            os.getppid()
+        done, seconds = len(script.waits), world.now - began
+        found = {
+            "done": done,
+            "a_second": round(done / seconds),
+            "mean_ms": round(mean(script.waits) * 1e3, 3),
+            **{name: round(total / done, 2) for name, total in (self._cluster.totals() - before).items()},
+            "busiest": round(max(core.busy - busy[core] for core in world.cores) / seconds, 2),
+            "messages": _messages(world.traffic, done) if world.traffic else {},
+        }
+        world.run_until(lambda: all(client.idle for client in clients))
+        return found
+
+
+def _messages(traffic: Sequence[bytes], done: int) -> Metrics:
+    from bench.cores.traffic import kinds_of  # the baseline has no traffic, and cannot import this
+
+    return {kind: round(total / done, 2) for kind, total in kinds_of(traffic).most_common() if total > done / 200}
+
+
+def medians(rounds: Sequence[Metrics]) -> Metrics:
+    """The median of each metric. What a round has not counted is 0 there."""
+    found = {name: value for metrics in rounds for name, value in metrics.items()}
+    return {
+        name: medians([metrics[name] for metrics in rounds])
+        if isinstance(value, dict)
+        else round(median(metrics.get(name, 0) for metrics in rounds), 3)
+        for name, value in found.items()
+    }
