@@ -19,6 +19,7 @@ from shardforge.ids import NodeId
 from shardforge.node.unreadable import tell_unreadable
 from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.scheduler.cleanup import undone_by
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.authentication import SUPERUSER
 from shardforge.shard.services import ShardServices
 from shardforge.sql.bulk.workers import Workers
@@ -150,9 +151,7 @@ class Incarnation:
 
     async def end(self) -> None:
         """Stop what works in the background. Sessions have been ended before."""
-        for task in self._work:
-            task.cancel()
-        await asyncio.gather(*self._work, return_exceptions=True)
+        await cancel_all(self._work)
         await self.instance.end()
         await self.instance.catalog.close()
         await self.store.end()

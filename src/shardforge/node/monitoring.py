@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.config.sections import AUTO_PORT
 from shardforge.errors import NetworkError
 from shardforge.node.metrics import asked_of
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.siblings import Siblings
 from shardforge.telemetry.counters import SAMPLE_SECONDS
@@ -72,9 +73,7 @@ class Monitoring:
 
     async def stop(self) -> None:
         """Close everything."""
-        if self._sampling is not None:
-            self._sampling.cancel()
-            await asyncio.gather(self._sampling, return_exceptions=True)
+        await cancel_all([self._sampling])
         if self.site is not None:
             await self.site.close()
         self._stop_tracing()

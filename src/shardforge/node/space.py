@@ -11,6 +11,7 @@ from functools import partial
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.host import Host
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.space import Disk, Pressure, Space
@@ -55,9 +56,7 @@ class DiskWatch:
     async def stop(self) -> None:
         """Look no more."""
         self._host.disk.watch = None
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all([self._task])
 
     async def _run(self) -> None:
         while True:

@@ -18,6 +18,7 @@ from shardforge.config.live import LiveConfig
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.services import ShardServices
 from shardforge.sql.catalog.following import FollowerCatalog, defaults_of
 from shardforge.sql.session.instance import Instance
@@ -78,9 +79,7 @@ class StaleReads:
 
     async def stop(self) -> None:
         """Ask no more, and end the sessions."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all([self._task])
         await self._leave("this node stops")
 
     async def _run(self) -> None:

@@ -31,6 +31,8 @@ from shardforge.node.leadership import hand_over
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.stale_reads import StaleReads
 from shardforge.ports import Blocking, Clock, Upstreams
+from shardforge.scheduler.cleanup import outlast
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.services import ShardServices
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry.counters import Telemetry
@@ -200,8 +202,8 @@ class TermRunner:
             while not (beginning.done() or self._links.excluded):
                 await self._links.changed.wait()
         finally:
-            beginning.cancel()
-            await asyncio.gather(beginning, return_exceptions=True)
+            beginning.cancel()  # only once: it must undo what it has begun
+            await outlast(beginning)
         if not beginning.cancelled():
             beginning.result()
         return self.term
@@ -285,9 +287,7 @@ class TermRunner:
         return set(self.term.store.membership.roster.values())
 
     async def _leave(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all([self._task])
         await self._end("this node stops")
 
     async def stop(self) -> None:

@@ -30,3 +30,19 @@ async def undone_by(work: Awaitable[T], undo: Callable[[], Awaitable[object]]) -
     except (DatabaseError, asyncio.CancelledError):
         await undo()
         raise
+
+
+async def outlast(work: asyncio.Future[T]) -> None:
+    """Return when work has ended, however often the caller is cancelled meanwhile. It then raises the cancellation.
+
+    This is for work that must not be left half done, such as a thread that uses what the caller is about to close.
+    """
+    cancellation = None
+    while not work.done():
+        try:
+            await asyncio.wait([work])
+        except asyncio.CancelledError as error:
+            cancellation = error
+    _ = work.cancelled() or work.exception()
+    if cancellation is not None:
+        raise cancellation

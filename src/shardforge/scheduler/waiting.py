@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Coroutine
+from collections.abc import Coroutine, Iterable
 from typing import Any, TypeVar
 
 from shardforge.errors import DatabaseError
@@ -27,14 +27,30 @@ async def ended(task: asyncio.Task[Any], seconds: float | None) -> None:
     await end.wait(seconds)
 
 
-async def cancel_all(tasks: Collection[asyncio.Task[Any]]) -> None:
+async def finished(tasks: Iterable[asyncio.Future[Any] | None]) -> None:
+    """Return when tasks have ended, and drop their errors. A cancellation is passed on to them, and waits for them."""
+    await asyncio.gather(*[task for task in tasks if task is not None], return_exceptions=True)
+
+
+async def cancel_all(tasks: Iterable[asyncio.Future[Any] | None]) -> None:
     """End tasks, and drop their errors. A commit may swallow a cancellation, so it is repeated each second."""
-    while left := [task for task in tasks if not task.done()]:
-        for task in left:
+    begun = [task for task in tasks if task is not None]
+    cancelling = _Cancelling(begun)
+    try:
+        await finished(begun)
+    finally:
+        cancelling.timer.cancel()
+
+
+class _Cancelling:
+    def __init__(self, tasks: list[asyncio.Future[Any]]) -> None:
+        self._tasks = tasks
+        self._cancel()
+
+    def _cancel(self) -> None:
+        for task in self._tasks:
             task.cancel()
-        await asyncio.wait(left, timeout=1)
-    for task in tasks:
-        _ = task.cancelled() or task.exception()
+        self.timer = asyncio.get_running_loop().call_later(1, self._cancel)
 
 
 class Signal:
@@ -94,5 +110,5 @@ class Tasks:
 
     async def stop(self) -> None:
         """Cancel, and return when all has ended."""
-        self.cancel()
-        await asyncio.gather(*self._running, return_exceptions=True)
+        self._cancelled = True
+        await cancel_all(self._running)

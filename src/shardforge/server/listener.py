@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol, cast
 
 from shardforge.errors import NetworkError
+from shardforge.scheduler.waiting import cancel_all
 
 BACKLOG = 1024
 RESERVED_MAX = 1000
@@ -155,9 +156,7 @@ class Listener:
 
     async def abort(self) -> None:
         """End what is being handed on."""
-        for task in list(self._adoptions):
-            task.cancel()
-        await asyncio.gather(*self._adoptions, return_exceptions=True)
+        await cancel_all(self._adoptions)
 
     # ---- accepting -------------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import Bounds
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.full_disk import lacks_room
 from shardforge.shard.machine import StateMachine
 from shardforge.shard.replica_context import ReplicaContext
@@ -122,8 +123,7 @@ class Compactor:
             if self._compacting:
                 await asyncio.wait([task], timeout=AGAIN_SECONDS)
             else:
-                task.cancel()
-                await asyncio.gather(task, return_exceptions=True)
+                await cancel_all([task])
 
     def kill(self) -> None:
         """Stop at once."""

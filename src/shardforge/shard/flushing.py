@@ -12,6 +12,7 @@ from functools import partial
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD
+from shardforge.scheduler.waiting import finished
 from shardforge.shard.consensus import FIRST
 from shardforge.shard.full_disk import lacks_room
 from shardforge.shard.log import ShardLog
@@ -149,8 +150,7 @@ class Flusher:
 
     async def settled(self) -> None:
         """Return when nothing of it is under way."""
-        if self._task is not None:
-            await asyncio.gather(self._task, return_exceptions=True)
+        await finished([self._task])
 
     def kill(self) -> None:
         """Stop at once."""

@@ -512,7 +512,7 @@ class Host:
         for task in (self._ticker, self._scrubbing):
             if task is not None:
                 task.cancel()
-        await self._reopening.close()
+        await self._reopening.tasks.stop()
         for replica in (*self.replicas, *self._dropping):
             await replica.close()
 
@@ -522,7 +522,7 @@ class Host:
         for task in (self._ticker, self._scrubbing):
             if task is not None:
                 task.cancel()
-        self._reopening.kill()
+        self._reopening.tasks.cancel()
         for replica in self.replicas:
             replica.kill()
 

@@ -27,6 +27,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind, Message
 from shardforge.raft.ready import Ready
+from shardforge.scheduler.waiting import finished
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
@@ -179,8 +180,7 @@ class Replica(GroupMember):
         self._wake_pump()
         await self._staging.close()
         await self.repair.close()
-        if self._pump is not None:
-            await asyncio.gather(self._pump, return_exceptions=True)
+        await finished([self._pump])
         await self.compactions.stop()
         await self._flushing.settled()
         self._stop(ConsensusError(f"shard {self.id} is closed"))

@@ -19,6 +19,7 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.txn.store import Store
 
 AGAIN_SECONDS = 1.0
@@ -67,9 +68,7 @@ class Supervisor:
 
     async def stop(self) -> None:
         """End: this node does not lead the meta shard any more."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all([self._task])
 
     async def _run(self) -> None:
         while True:
@@ -90,11 +89,12 @@ class Supervisor:
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             self.controller = None
-            for task in tasks:
-                task.cancel()
-            for outcome in await asyncio.gather(*tasks, *controller.close(), return_exceptions=True):
-                if isinstance(outcome, Exception) and not isinstance(outcome, DatabaseError):
-                    log.error("the cluster's controller ended on a mistake", exc_info=outcome)
+            ending = [*tasks, *controller.close()]
+            await cancel_all(ending)
+            for task in ending:
+                error = None if task.cancelled() else task.exception()
+                if error is not None and not isinstance(error, DatabaseError):
+                    log.error("the cluster's controller ended on a mistake", exc_info=error)
 
     async def _begin(self, controller: ClusterController) -> None:
         founders, address = self._founders, self._peering.address()

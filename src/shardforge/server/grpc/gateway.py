@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking
+from shardforge.scheduler.waiting import cancel_all, finished
 from shardforge.server.authentication import origin_of
 from shardforge.server.grpc.pipe import End, Pipe
 from shardforge.server.sessions import Sessions
@@ -205,16 +206,12 @@ class Gateway:
     async def stop(self, seconds: float) -> None:
         """Take no more calls, let those that run end, and end all connections."""
         self._stopping = True
-        if self._starting is not None:
-            await asyncio.gather(self._starting, return_exceptions=True)
+        await finished([self._starting])
         if self._service is not None:
             await self._service.stop(seconds)
         for pipe in list(self._pipes):
             pipe.abort()
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks)
         if self._folder is not None:
             shutil.rmtree(self._folder, ignore_errors=True)
             self._folder = None

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind
+from shardforge.scheduler.waiting import finished
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.command import Applied, Command, applied_of, decode, is_split, may_ingest
 from shardforge.shard.consensus import LogReader, encode_membership, found
@@ -344,8 +345,7 @@ class Repair:
     async def close(self) -> None:
         """Stop, and release what was fetched."""
         self.kill()
-        if self._task is not None:
-            await asyncio.gather(self._task, return_exceptions=True)
+        await finished([self._task])
         self._task = None
         if self._staged is not None:
             staged, self._staged = self._staged, None

@@ -11,13 +11,13 @@ A replica whose disk stays ill counts as damaged after the last attempt: another
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
 from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, ShardId
 from shardforge.ports import Clock
+from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.replica import Replica
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
@@ -46,7 +46,7 @@ class Reopener:
         self._give_up = give_up
         self._attempts: dict[ShardId, list[float]] = {}
         """When each was opened again."""
-        self._tasks: set[asyncio.Task[None]] = set()
+        self.tasks = Tasks()
 
     def consider(self, replica: Replica, error: Exception) -> None:
         """A replica has stopped: open it again in a while if that may help."""
@@ -72,9 +72,7 @@ class Reopener:
         else:
             pause = PAUSES[min(len(attempts), len(PAUSES) - 1)]
             attempts.append(now)
-        task = asyncio.create_task(self._run(replica, pause), name=f"reopen-{replica.id}")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        _ = self.tasks.spawn(self._run(replica, pause))
 
     async def _run(self, replica: Replica, pause: float) -> None:
         await self._clock.sleep(pause)
@@ -85,13 +83,3 @@ class Reopener:
             self.consider(replica, error)
         else:
             log.info("shard %d was opened again", replica.id)
-
-    def kill(self) -> None:
-        """Open nothing more."""
-        for task in self._tasks:
-            task.cancel()
-
-    async def close(self) -> None:
-        """Stop reopening, and return when no attempt is under way."""
-        self.kill()
-        await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -13,6 +13,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.raft.messages import Message, Snapshot
+from shardforge.scheduler.waiting import finished
 from shardforge.shard.files import ShardFiles
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.storage.engine import Engine
@@ -55,8 +56,7 @@ class SnapshotStager:
         fetched: Callable[[Message], bool],
         before: asyncio.Task[None] | None,
     ) -> None:
-        if before is not None:
-            await asyncio.gather(before, return_exceptions=True)
+        await finished([before])
         staged: Engine | None = None
         try:
             staged = await self._blocking.run(self._files.stage)
@@ -82,8 +82,7 @@ class SnapshotStager:
     async def close(self) -> None:
         """Stop, and release what was fetched."""
         self.kill()
-        if self._task is not None:
-            await asyncio.gather(self._task, return_exceptions=True)
+        await finished([self._task])
         if self._staged is not None:
             _, staged = self._staged
             self._staged = None

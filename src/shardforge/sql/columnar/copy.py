@@ -24,6 +24,7 @@ from shardforge.config import ColumnsConfig
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -112,10 +113,7 @@ class ColumnarCopy:
     async def close(self, *, remove: bool = False) -> None:
         """Give back the memory, and with `remove` the disk space."""
         async with self._opening, AsyncExitStack() as held:
-            preparing = list(self._preparing.values())
-            for task in preparing:
-                task.cancel()
-            await asyncio.gather(*preparing, return_exceptions=True)
+            await cancel_all(self._preparing.values())
             for _ in range(QUERIES_MAX):
                 await held.enter_async_context(self._running)
             for number in list(self.following):

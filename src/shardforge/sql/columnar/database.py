@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 from shardforge.config import ColumnsConfig
 from shardforge.errors import QueryError
 from shardforge.ports import Blocking
+from shardforge.scheduler.cleanup import outlast
 from shardforge.sql.columnar import aggregates, averages, constant_arguments, functions
 from shardforge.sql.columnar.overlays import NotCopiedError, Overlay
 from shardforge.sql.columnar.table_copy import CATALOG, Stored, stored_tables
@@ -171,7 +172,7 @@ class Database:
                 cursor.interrupt()
                 with suppress(asyncio.CancelledError):  # the first one is raised below
                     await asyncio.wait([running], timeout=INTERRUPT_SECONDS)
-            await asyncio.gather(running, return_exceptions=True)
+            await outlast(running)
             raise
 
 
@@ -181,7 +182,8 @@ async def _finished(blocking: Blocking, call: Callable[[], T], unwanted: Callabl
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:
-        await asyncio.gather(running, return_exceptions=True)
+        with suppress(asyncio.CancelledError):  # the first one is raised below
+            await outlast(running)
         if unwanted is not None and not running.cancelled() and running.exception() is None:
             unwanted(running.result())
         raise

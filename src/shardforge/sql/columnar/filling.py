@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.ids import Timestamp
+from shardforge.scheduler.waiting import finished
 from shardforge.sql.bulk.messages import FINGERPRINT, ColumnsRequest, Gathered
 from shardforge.sql.bulk.sources import engine_copies, estimated_rows
 from shardforge.sql.bulk.workers import Work, Workers
@@ -108,8 +109,7 @@ class Filling:
             if running is not None:
                 await running
         finally:
-            if running is not None:
-                await asyncio.gather(running, return_exceptions=True)
+            await finished([running])
 
     async def _read_here(self) -> AsyncGenerator[Step, None]:
         yield self._copy.create

@@ -13,6 +13,7 @@ from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.sql.bulk.sources import estimated_rows
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
@@ -148,9 +149,7 @@ class Keeper:
         return True
 
     async def _stop_survey(self) -> None:
-        if self._ahead is not None:
-            self._ahead.cancel()
-            await asyncio.gather(self._ahead, return_exceptions=True)
+        await cancel_all([self._ahead])
 
     async def _survey(self) -> None:
         """Copy the large tables that are new or have grown much, one after the other."""

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from shardforge.ids import Timestamp
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
@@ -57,9 +58,7 @@ class ColumnarQueries:
 
     async def close(self) -> None:
         """Stop the work in the background. The copy stays on disk."""
-        for task in self._work:
-            task.cancel()
-        await asyncio.gather(*self._work, return_exceptions=True)
+        await cancel_all(self._work)
         await self.copy.close()
 
     # ---- whether and when columns answer ---------------------------------------------------------

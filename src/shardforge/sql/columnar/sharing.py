@@ -23,6 +23,7 @@ from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.copy import RETRY_SECONDS, ColumnarCopy, is_expected
@@ -113,7 +114,7 @@ class CopyService:
             tasks = [running.task for running in self._running.values()]
             for name in list(self._running):
                 self._end(name)
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_all(tasks)
 
     def _table(self, name: TableName) -> Table | None:
         table = next((one for one in self._catalog.tables_by(name[0]) if definition_of(one) == name[1]), None)
@@ -213,9 +214,7 @@ class SharedCopy:
 
     async def close(self) -> None:
         """Give up the calls that are under way."""
-        for task in (tasks := [*self._preparing.values(), *self._cancelling]):
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all([*self._preparing.values(), *self._cancelling])
 
     def asked(self, table: Table) -> None:
         """The first process notes this with each call."""

@@ -12,6 +12,7 @@ from shardforge.config import Config
 from shardforge.config.live import LiveConfig
 from shardforge.ids import TxnId
 from shardforge.ports import Clock, Upstreams
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.replication.positions import Attempts, Receiving
 from shardforge.sql.catalog.replication.slots import SlotState
@@ -140,9 +141,7 @@ class Instance:
 
     async def end(self) -> None:
         """Give up what is still being done; the sessions have ended before."""
-        for task in (left := list(self.tasks)):
-            task.cancel()
-        await asyncio.gather(*left, return_exceptions=True)
+        await cancel_all(self.tasks)
         await self.channels.close()
         await self.advisory.close()
         if self.columnar is not None:

@@ -23,6 +23,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.cleanup import outlast
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -101,8 +103,7 @@ class VectorIndex:
 
     async def close(self) -> None:
         """End the task, and give the memory back."""
-        self._task.cancel()
-        await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all([self._task])
         await self._free_all()
 
     async def settled(self) -> None:
@@ -146,7 +147,7 @@ class VectorIndex:
         except asyncio.CancelledError:
             while not running.done():
                 with suppress(asyncio.CancelledError):  # the first one is raised below
-                    await asyncio.wait([running])
+                    await outlast(running)
             raise
 
     # ---- the task ----------------------------------------------------------------------------------

@@ -13,6 +13,7 @@ from itertools import pairwise
 from typing import Any, Final, TypeVar
 
 from shardforge.ids import Bounds, Timestamp
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.leader.messages import Close
 from shardforge.sql.bulk.amounts import by_shard
 from shardforge.sql.bulk.convertible import CONVERTIBLE
@@ -118,9 +119,7 @@ async def _together(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
     try:
         return await asyncio.gather(*running)
     finally:
-        for task in running:
-            task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
+        await cancel_all(running)
 
 
 async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -> bool:

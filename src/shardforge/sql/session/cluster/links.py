@@ -13,6 +13,7 @@ from typing import Final, Generic, TypeVar
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.rpc.calls import Method
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import yield_now
 from shardforge.txn.membership import Membership
 
@@ -97,7 +98,7 @@ class Links(Generic[M]):
         links, self._links = self._links.values(), {}
         for link in links:
             link.close()
-        await asyncio.gather(*[link.task for link in links if link.task is not None], return_exceptions=True)
+        await cancel_all(link.task for link in links)
 
     def _follow_roster(self) -> None:
         before = self._links

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import ENUM_OIDS, RECORD_OIDS, element_of
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.scheduler import sliced
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bulk.framing import frames, tuple_at
 from shardforge.sql.bulk.messages import LoadRequest, Progress, Sent, Settings, TextFormat, Twice
@@ -153,9 +154,7 @@ class BulkCopyIn:
 
     async def close(self) -> None:
         """The COPY is over, or given up."""
-        if self._step is not None:
-            self._step.cancel()
-            await asyncio.gather(self._step, return_exceptions=True)
+        await cancel_all([self._step])
         if self._load is not None:
             await self._load.close()
 

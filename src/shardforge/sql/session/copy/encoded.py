@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Sequence
 
 from shardforge.ids import Timestamp
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Reading, Sent
 from shardforge.sql.bulk.workers import Work, Workers
@@ -145,7 +146,5 @@ class EncodedRows:
 
     async def close(self) -> None:
         """Let the worker go."""
-        if self._writing is not None:
-            self._writing.cancel()
-            await asyncio.gather(self._writing, return_exceptions=True)
+        await cancel_all([self._writing])
         await self._work.close()
