@@ -6,14 +6,14 @@ import asyncio
 
 import pytest
 
+from shardforge.rpc.peers import Peers
+from shardforge.rpc.processes import ProcessCalls
 from shardforge.shard.leader.messages import Allocate, Renew
 from shardforge.sql.catalog.sharing import journal, notes
 from shardforge.sql.catalog.sharing.notes import RELEASE, REQUEST, Notes
-from shardforge.sql.catalog.sharing.peers import Peers
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.catalog.sharing.strong_locks import StrongLocks
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.txn.membership import Membership
 from tests.sim.mutation import mutated
 from tests.sim.scenes import run_scene
 from tests.sim.test_ddl import LOCK, clients_with_table, waiting
@@ -131,9 +131,9 @@ MUTANTS = {
         ddl_waits_for_a_living_process_that_it_cannot_reach,
         (
             Peers.ask,
-            "await self.membership.everywhere(method, argument, self.others)",
+            "await self.membership.calls.everywhere(method, argument, self.others)",
             "dict.fromkeys(self.others if method.gives is bool else (), True)"
-            " | await self.membership.gather(method, argument)",
+            " | await self.membership.calls.gather(method, argument)",
         ),
     ),
     "DDL unlocks before it publishes": (
@@ -162,7 +162,7 @@ MUTANTS = {
     ),
     "newcomers serve before they are listed": (
         a_process_joins_while_another_hears_nothing_from_the_controller,
-        (Membership._on_call, "await self._oracle.refresh()", "pass", " or sender not in self.roster", ""),
+        (ProcessCalls._on_call, "not await process.is_listed(sender) or ", ""),
     ),
 }
 

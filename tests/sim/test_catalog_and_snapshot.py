@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.errors import DatabaseError
+from shardforge.rpc.questions import Question
 from shardforge.server import sessions
 from shardforge.shard.leader.messages import Allocate, ReadKeys
 from shardforge.sim.run import simulate
@@ -18,7 +19,6 @@ from shardforge.sql.ddl import databases
 from shardforge.sql.ddl.tables import partition_changes
 from shardforge.sql.execute.context import Run
 from shardforge.sql.routines.calls import Routines
-from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.plan_cache import shared_plans
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.state import SessionState
@@ -321,7 +321,7 @@ MUTANTS = {
     "logins pass the lock of their database": (a_login_comes_while_its_database_goes, OPEN_DOOR),
     "a silent process has no sessions": (
         a_process_with_a_session_is_slow_to_be_counted,
-        (Question.ask_living, "membership.everywhere", "membership.gather"),
+        (Question.ask_living, "membership.calls.everywhere", "membership.calls.gather"),
     ),
     "a session knows its database by name": (
         a_database_is_made_again_under_a_follower_read,

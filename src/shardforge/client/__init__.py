@@ -182,16 +182,13 @@ class Client:
             return thread.submit(asyncio.run, run()).result()
 
     def _call(self, method: str, request: object, timeout: float | None) -> Any:
-        failures = []
-        for stub in self._stubs:
+        failover = calls.Failover(self._stubs)
+        while True:
+            stub = failover.next_stub()
             try:
                 return getattr(stub, method)(request, timeout=timeout, metadata=self._target.metadata)
             except grpc.RpcError as error:
-                failures.append(calls.failure_of(error))
-                if not calls.is_unreachable(error):
-                    break
-            self._stubs = [*(other for other in self._stubs if other is not stub), stub]
-        raise failures[-1]  # outside, as gRPC's error would keep the connection alive
+                failover.failed(stub, error)
 
     def close(self) -> None:
         """End the connection."""
@@ -302,16 +299,13 @@ class AsyncClient:
 
     async def call(self, method: str, request: object, timeout: float | None) -> Any:
         """Make a call of the API, as proto/database.proto has it, and return its answer. Raises DatabaseError."""
-        failures = []
-        for stub in self._stubs:
+        failover = calls.Failover(self._stubs)
+        while True:
+            stub = failover.next_stub()
             try:
                 return await getattr(stub, method)(request, timeout=timeout, metadata=self._target.metadata)
             except grpc.RpcError as error:
-                failures.append(calls.failure_of(error))
-                if not calls.is_unreachable(error):
-                    break
-            self._stubs = [*(other for other in self._stubs if other is not stub), stub]
-        raise failures[-1]  # outside, as gRPC's error would keep the connection alive
+                failover.failed(stub, error)
 
     async def close(self) -> None:
         """End the connection."""

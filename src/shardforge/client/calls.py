@@ -125,6 +125,30 @@ class Target:
         return (("authorization", "Basic " + base64.b64encode(pair.encode()).decode()),)
 
 
+class Failover:
+    """The attempts of one call. It goes to the next node only if it has not left this machine."""
+
+    def __init__(self, stubs: list[Any]) -> None:
+        """A node that cannot be reached moves to the end of `stubs`, so that later calls do not wait for it."""
+        self._stubs = stubs
+        self._untried = list(stubs)
+        self._failures: list[DatabaseError] = []
+
+    def next_stub(self) -> Any:
+        """The stub to try. Raises the last failure: here, since gRPC's error as its context would keep a connection."""
+        if not self._untried:
+            raise self._failures.pop()
+        return self._untried.pop(0)
+
+    def failed(self, stub: Any, error: grpc.RpcError) -> None:
+        """Note that an attempt has failed."""
+        self._failures.append(failure_of(error))
+        if is_unreachable(error):
+            self._stubs[:] = sorted(self._stubs, key=lambda one: one is stub)  # one step for other threads
+        else:
+            self._untried.clear()
+
+
 # ---- requests ----------------------------------------------------------------------------------------
 
 

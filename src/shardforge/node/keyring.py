@@ -15,6 +15,7 @@ from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Calls, Method, pack, unpack
+from shardforge.rpc.retry import Backoff, any_error, retry
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
@@ -102,15 +103,14 @@ class Keyring:
             if row is None or key != found:
                 transaction.put(KEY_ROW, pack(key))
 
-        while True:
-            try:
-                await transact(coordinator, write)
-                await self._on_give(key)
-            except DatabaseError as error:
-                log.debug("the cluster key is not stored yet: %s", error)
-                await clock.sleep(ROUND_SECONDS)
-            else:
-                return key
+        async def store() -> None:
+            await transact(coordinator, write)
+            await self._on_give(key)
+
+        await retry(
+            store, Backoff(ROUND_SECONDS, ROUND_SECONDS), clock, when=any_error("the cluster key is not stored yet")
+        )
+        return key
 
     async def _give_to_all(self, key: ClusterKey, members: Callable[[], Sequence[Member]], clock: Clock) -> None:
         holders: set[NodeId] = set()

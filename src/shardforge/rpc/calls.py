@@ -1,4 +1,4 @@
-"""Calls to a node by what it does: the one that serves, the leader of a shard, or any node by its id.
+"""Calls to a node by its id, and to the controller.
 
 Whoever calls need not care whether that is this node: then the handler runs here, without the network.
 
@@ -12,6 +12,7 @@ Whoever calls need not care whether that is this node: then the handler runs her
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 
@@ -40,15 +41,38 @@ class Method(NamedTuple, Generic[A, R]):
     """Nobody may call it before the gate allows this version."""
 
 
-class Calls:
-    """The calls that one node makes and answers."""
+class Caller(ABC):
+    """The part that a node's calls and a process's calls share: the way to the controller."""
 
     def __init__(self, node: NodeId, network: Network, controller_node: Callable[[], NodeId | None]) -> None:
-        """`controller_node`: who serves, as far as this node knows."""
+        """`controller_node` gives the controller, as far as this node knows."""
         self._node = node
         self._network = network
         self._controller_node = controller_node
-        self._handlers: dict[str, Callable[[Any], Awaitable[Any]]] = {}
+        self._handlers: dict[str, Callable[..., Awaitable[Any]]] = {}
+
+    @abstractmethod
+    async def to(self, node: NodeId, method: Method[A, R], argument: A) -> R:
+        """Call a node once, and return its answer. Raises DatabaseError."""
+
+    async def to_controller(self, method: Method[A, R], argument: A) -> R:
+        """Call the controller. Raises its refusal, and ConsensusError 57P03 when there is none."""
+
+        async def attempt() -> R:
+            controller = self._controller_node()
+            if controller is None:
+                raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
+            return await self.to(controller, method, argument)
+
+        return await self._attempts(attempt)
+
+    @abstractmethod
+    async def _attempts(self, attempt: Callable[[], Awaitable[R]]) -> R:
+        """Try to reach the controller as often as this caller's methods allow."""
+
+
+class Calls(Caller):
+    """The calls that one node makes and answers. It need not be on the roster."""
 
     def answer(self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
         """Let `handler` answer a method on every node."""
@@ -68,18 +92,14 @@ class Calls:
         self._network.serve(method.name, answer)
 
     async def to(self, node: NodeId, method: Method[A, R], argument: A) -> R:
-        """Call a node and return its answer. Raises DatabaseError."""
+        """Call a node once, and return its answer. Raises DatabaseError."""
         if node == self._node:
             return cast("R", await self._handlers[method.name](argument))
         answer = await self._network.call(node, method.name, packed(argument), method.seconds)
         return unpacked(answer, method.gives)
 
-    async def to_controller(self, method: Method[A, R], argument: A) -> R:
-        """Call the controller. Raises DatabaseError; ConsensusError 57P03 when there is none."""
-        serving = self._controller_node()
-        if serving is None:
-            raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
-        return await self.to(serving, method, argument)
+    async def _attempts(self, attempt: Callable[[], Awaitable[R]]) -> R:
+        return await attempt()  # an operator's order, such as a split, must not be carried out twice
 
 
 _encoder = msgspec.msgpack.Encoder()

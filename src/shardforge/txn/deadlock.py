@@ -46,8 +46,8 @@ class DeadlockSearch:
         self._live = coordinator.live
         self._waits = coordinator.waits
         self._membership = membership
-        membership.answer(FOLLOW, self._on_follow)
-        membership.answer(RESOLVE, self._on_resolve)
+        membership.calls.answer(FOLLOW, self._on_follow)
+        membership.calls.answer(RESOLVE, self._on_resolve)
 
     async def run(self) -> None:
         """Search while anybody waits here."""
@@ -81,7 +81,9 @@ class DeadlockSearch:
             if ended is None:
                 ended = choose_victim(cycle)
                 try:
-                    await self._membership.call(places[id(ended)], RESOLVE, (ended, [edge.waiter for edge in cycle]))
+                    await self._membership.calls.to_process(
+                        places[id(ended)], RESOLVE, (ended, [edge.waiter for edge in cycle])
+                    )
                 except DatabaseError as error:
                     log.debug("a deadlock is left to the next search: %s", error)
                     return False
@@ -119,7 +121,7 @@ class DeadlockSearch:
 
     async def _follow_at(self, start: int, waiters: list[TxnId]) -> Found:
         try:
-            return await self._membership.call(start, FOLLOW, waiters)
+            return await self._membership.calls.to_process(start, FOLLOW, waiters)
         except DatabaseError:
             return Found([], [])
 

@@ -1,4 +1,4 @@
-"""One run of a process on the cluster's roster, and its calls to the other processes.
+"""One incarnation of a process on the cluster's roster, with its lease.
 
 It renews its membership twice a second. By its own clock it stops serving before the controller can declare it dead.
 Once it is dead, it commits nothing that was not marked before (rule R8).
@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import struct
-from collections.abc import Awaitable, Callable, Collection, Mapping
-from contextlib import suppress
-from functools import partial
-from typing import Any, Final, TypeVar, cast
+from collections.abc import Callable, Mapping
+from typing import Final
 
-from shardforge.errors import ConsensusError, DatabaseError, NetworkError, declared_dead
+from shardforge.errors import ConsensusError, declared_dead
 from shardforge.ids import NodeId
-from shardforge.rpc.calls import Method, packed, unpacked
+from shardforge.rpc.processes import ProcessCalls
 from shardforge.scheduler.waiting import Signal, Tasks, settle
-from shardforge.shard.client import PAUSE_SECONDS_MIN, UNREACHABLE_SECONDS
+from shardforge.shard.client import UNREACHABLE_SECONDS
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.messages import Join, Leave, Renew
 from shardforge.shard.oracle.authority import LEASE_SECONDS
@@ -29,12 +26,6 @@ RENEW_SECONDS: Final = 0.5
 AGAIN_SECONDS: Final = 0.05
 LEAVE_SECONDS: Final = 0.5
 LEASE_NS: Final = int(LEASE_SECONDS * 1e9)
-
-A = TypeVar("A")
-R = TypeVar("R")
-
-_STARTS: Final = struct.Struct(">II")
-"""Heads each call: the incarnations of its sender, and of the process that is meant; 0 is whichever runs there."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -61,7 +52,7 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
 
 
 class Membership:
-    """Made by `join`."""
+    """The place of this process on the roster, from `join` until it leaves or is declared dead."""
 
     def __init__(self, services: ShardServices, snapshots: Snapshots, start: int, asked_ns: int) -> None:
         self.start = start
@@ -76,9 +67,12 @@ class Membership:
         self._now_ns = services.clock.monotonic_ns
         self._until_ns = asked_ns + LEASE_NS
         self._renews = True
-        self._handlers: dict[str, Callable[[int, Any], Awaitable[Any]]] = {}
         self._changed = Signal()
         self._tasks = Tasks()
+        host = services.host
+        self.calls = ProcessCalls(
+            self, host.node, services.network, lambda: services.controller, services.clock, host.gate, self._tasks
+        )
         _ = self._tasks.spawn(self._renew_forever())
         self._oracle.listeners.append(self._on_roster)
 
@@ -86,6 +80,17 @@ class Membership:
     def roster(self) -> Mapping[int, NodeId]:
         """The node of each process, by incarnation, as last heard."""
         return self._oracle.members
+
+    @property
+    def controller_listeners(self) -> list[Callable[[], None]]:
+        """Each is called when another node may have become the controller."""
+        return self._services.client.router.shard_of(META_START).listeners
+
+    async def is_listed(self, incarnation: int) -> bool:
+        """Whether a process is on the roster, which is read again for a stranger. Raises 57P03."""
+        if incarnation not in self.roster:
+            await self._oracle.refresh()
+        return incarnation in self.roster
 
     async def refresh(self) -> None:
         """Learn the present roster. Raises 57P03, and 57P01 if this process is not on it."""
@@ -128,10 +133,11 @@ class Membership:
         """Hold the lease no more, for good. From now on this process may be declared dead at any moment."""
         self._renews, self._until_ns = False, min(self._until_ns, self._now_ns())
 
-    @property
-    def lapsed_seconds(self) -> float:
-        """For how long the lease has not been held."""
-        return max(0.0, (self._now_ns() - self._until_ns) / 1e9)
+    def check_in_touch(self) -> None:
+        """Raise as `check` does, and 57P03 if no controller has answered for long."""
+        self.check()
+        if (self._now_ns() - self._until_ns) / 1e9 > UNREACHABLE_SECONDS - LEASE_SECONDS:
+            raise _no_controller()
 
     async def wait(self) -> None:
         """Return when the lease is held. Raises 57P01, and 57P03 when no controller answers for long."""
@@ -153,115 +159,6 @@ class Membership:
         while self.alive:
             _ = self._tasks.spawn(self.renew())  # a lost renewal must not keep the next one back
             await self._services.clock.sleep(RENEW_SECONDS)
-
-    # ---- calls between processes -----------------------------------------------------------------
-
-    def answer(self, method: Method[A, R], handler: Callable[[int, A], Awaitable[R]]) -> None:
-        """Let a handler answer a method. It gets the caller's incarnation, and has to bear late copies."""
-        self._handlers[method.name] = handler
-        self._services.network.serve(method.name, partial(self._on_call, method))
-
-    async def _on_call(self, method: Method[Any, Any], _node: NodeId, body: bytes) -> bytes:
-        sender, meant = _STARTS.unpack_from(body)
-        if sender not in self.roster:
-            await self._oracle.refresh()
-        if not self.alive or meant not in (0, self.start) or sender not in self.roster:
-            raise ConsensusError("one of the two processes has ended")
-        return packed(await self._handlers[method.name](sender, unpacked(body[_STARTS.size :], method.takes)))
-
-    async def _call(self, node: NodeId | None, start: int, method: Method[A, R], argument: A) -> R:
-        self.check()
-        if node is None or (node == self._services.host.node and method.name not in self._handlers):
-            raise ConsensusError("the process is not there")
-        if node == self._services.host.node:
-            return cast("R", await self._handlers[method.name](self.start, argument))
-        body = _STARTS.pack(self.start, start) + packed(argument)
-        sent = self._services.network.call(node, method.name, body, method.seconds)
-        # The answer of a silent node is not waited for once its process is dead, or another one is the controller.
-        ends = self.listeners if start else self._services.client.router.shard_of(META_START).listeners
-        give_up = partial(self._give_up, start, sent)
-        ends.append(give_up)
-        try:
-            return unpacked(await sent, method.gives)
-        finally:
-            ends.remove(give_up)
-
-    def _give_up(self, start: int, sent: asyncio.Future[bytes]) -> None:
-        if start not in self.roster and not sent.done():
-            sent.set_exception(NetworkError("the process that was asked has gone", "08006"))
-
-    async def call(self, start: int, method: Method[A, R], argument: A) -> R:
-        """Call a process once. Raises what its handler raises, NetworkError, and 57P03 if it is not there."""
-        return await self._call(self.roster.get(start), start, method, argument)
-
-    async def gather(self, method: Method[A, R], argument: A) -> dict[int, R]:
-        """Call the other processes once; the results of those that answer."""
-        asked = {
-            start: self._tasks.spawn(self.call(start, method, argument)) for start in self.roster if start != self.start
-        }
-        if asked:
-            await asyncio.wait(asked.values())
-        return {start: task.result() for start, task in asked.items() if not task.cancelled() and not task.exception()}
-
-    async def everywhere(self, method: Method[A, R], argument: A, only: Collection[int] | None = None) -> dict[int, R]:
-        """Call the other processes until each has answered or is dead (rule R7). Raises a handler's refusal, 57P01.
-
-        Unless `only` some are meant, the roster is read again at the end, until nobody is new.
-        """
-        found: dict[int, R] = {}
-        fresh = only is not None
-        while True:
-            due = [
-                one for one in self.roster if one != self.start and one not in found and (only is None or one in only)
-            ]
-            if not due and fresh:
-                return found
-            tasks = [self._tasks.spawn(self._insist(start, method, argument, found)) for start in due]
-            try:
-                if tasks:
-                    await asyncio.gather(*tasks)
-            finally:
-                for task in tasks:
-                    task.cancel()
-            fresh = only is not None or await self._refreshed()
-
-    async def _refreshed(self) -> bool:
-        with suppress(ConsensusError):
-            await self.refresh()
-            return True
-        await self._services.clock.sleep(AGAIN_SECONDS)
-        self.check()
-        return False
-
-    async def _insist(self, start: int, method: Method[A, R], argument: A, found: dict[int, R]) -> None:
-        while start in self.roster:
-            try:
-                found[start] = await self.call(start, method, argument)
-            except DatabaseError as error:
-                if not _is_passing(error):
-                    raise
-                log.debug('"%s" waits for node %s: %s', method.name, self.roster.get(start), error)
-            else:
-                return
-            await self._services.clock.sleep(AGAIN_SECONDS)
-
-    async def to_controller(self, method: Method[A, R], argument: A) -> R:
-        """Call whichever process is the controller, until it answers. Raises its refusal; 57P03 if there is none."""
-        services, pause = self._services, PAUSE_SECONDS_MIN
-        while True:
-            try:
-                return await self._call(services.controller, 0, method, argument)
-            except DatabaseError as error:
-                if not _is_passing(error):
-                    raise
-            if self.lapsed_seconds > UNREACHABLE_SECONDS - LEASE_SECONDS:
-                raise _no_controller()
-            await services.clock.sleep(pause)
-            pause = min(2 * pause, 2 * AGAIN_SECONDS)
-
-
-def _is_passing(error: DatabaseError) -> bool:
-    return isinstance(error, NetworkError) or error.sqlstate == "57P03"
 
 
 def _no_controller() -> ConsensusError:

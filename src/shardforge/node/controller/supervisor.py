@@ -19,6 +19,7 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
+from shardforge.rpc.retry import Backoff, any_error, retry
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.txn.store import Store
 
@@ -98,10 +99,10 @@ class Supervisor:
 
     async def _begin(self, controller: ClusterController) -> None:
         founders, address = self._founders, self._peering.address()
-        while self.controller is None:
-            try:
-                await controller.begin(founders.addresses, address, self._peering.release, founders.observers)
-                self.controller = controller
-            except DatabaseError as error:
-                log.warning("the cluster is not looked after yet: %s", error)
-                await self._clock.sleep(ROUND_SECONDS)
+        await retry(
+            lambda: controller.begin(founders.addresses, address, self._peering.release, founders.observers),
+            Backoff(ROUND_SECONDS, ROUND_SECONDS),
+            self._clock,
+            when=any_error("the cluster is not looked after yet", logging.WARNING),
+        )
+        self.controller = controller

@@ -59,7 +59,6 @@ NO_SETTINGS = {"user", "database", "options", "replication"}
 SLICE_ROWS = 1000
 """The number of rows that are packed in one time slice: about 5 ms."""
 RETRIES_MAX = 100
-RETRIED = ("40001", "40P01")
 
 _QUERY_RESULT = pb.ExecuteQueryResponse.RESULT_FIELD_NUMBER
 _RESULTS = pb.ExecuteTransactionResponse.RESULTS_FIELD_NUMBER
@@ -131,7 +130,7 @@ async def execute_transaction(
             )
         except (StatementFailed, TransactionError) as failure:
             error = failure.error if isinstance(failure, StatementFailed) else failure
-            if retries == retries_max or error.sqlstate not in RETRIED:
+            if retries == retries_max or error.reaction is not Reaction.RETRY_TRANSACTION:
                 raise
             retries += 1
         else:

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
+from itertools import count
 from typing import Final
 
 import msgspec
@@ -17,6 +18,7 @@ import msgspec
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD, NodeId, Timestamp, TxnId
 from shardforge.rpc.calls import Method
+from shardforge.rpc.retry import Backoff, retry
 from shardforge.scheduler.yielding import ROWS, preemptible, yield_now
 from shardforge.shard.command import Miss, Outcome
 from shardforge.shard.leader.bulk_loads import back_to_streaming
@@ -30,8 +32,7 @@ from shardforge.storage.damage import DamageError
 ANSWER_SECONDS: Final = 1.0
 FORMER_LEADER_SECONDS: Final = 0.2
 """The time of a process that has just lost this shard by its silence, and is silent still."""
-AGAIN_SECONDS: Final = 0.02
-AGAIN_SECONDS_MAX: Final = 1.0
+BACKOFF: Final = Backoff(0.02, 1.0)
 
 log = logging.getLogger("shardforge.shard")
 
@@ -57,16 +58,15 @@ LIVING: Final = Method("shard.living", list[TxnId], list[TxnId], ANSWER_SECONDS)
 
 async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
     """Find the shard's intents, draw the tenure, reclaim the locks, and open. `former`: the node that led before."""
-    leaders, pause = leader.leaders, AGAIN_SECONDS
-    while not leader.tenure:
-        try:
-            await _take_office(leader, first=pause == AGAIN_SECONDS)
-        except DatabaseError as error:
-            log.debug("shard %d is not served yet: %s", leader.replica.id, error)
-            if isinstance(error, DamageError):
-                leaders.host.resign_where_damaged()
-            await leaders.clock.sleep(pause)
-            pause = min(2 * pause, AGAIN_SECONDS_MAX)
+    leaders, attempts = leader.leaders, count()
+
+    def failed(error: DatabaseError) -> bool:
+        log.debug("shard %d is not served yet: %s", leader.replica.id, error)
+        if isinstance(error, DamageError):
+            leaders.host.resign_where_damaged()
+        return True
+
+    await retry(lambda: _take_office(leader, first=next(attempts) == 0), BACKOFF, leaders.clock, when=failed)
     leaders.client.learn(leader.location, LocalLeader(leader))
     # A process that joins from now on has no lock of an earlier leader: these grant none without their lease.
     members = leader.oracle.members

@@ -18,11 +18,11 @@ from shardforge.encoding.keys import prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, TransactionError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.rpc.calls import NOTHING, Method
+from shardforge.rpc.peers import CALL_SECONDS
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
 from shardforge.sql.catalog.sharing.journal import Revision
-from shardforge.sql.catalog.sharing.peers import CALL_SECONDS
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.txn.coordinator import (
     Coordinator,
@@ -60,8 +60,8 @@ class Purger:
         self._catalog = catalog
         self._store = store
         self._wanted = catalog.purge_wanted
-        store.membership.answer(BUILDING, self._building)
-        store.membership.answer(WANTED, lambda _sender, _: self._want())
+        store.membership.calls.answer(BUILDING, self._building)
+        store.membership.calls.answer(WANTED, lambda _sender, _: self._want())
         store.while_controller(self._want)
         store.holds.ended.append(self._wanted.set)
         catalog.listeners.append(self._installed)
@@ -89,7 +89,7 @@ class Purger:
             try:
                 if not self._store.controls:
                     await self._building()
-                    await self._store.membership.to_controller(WANTED, None)
+                    await self._store.membership.calls.to_controller(WANTED, None)
                     await self._catalog.peers.clock.sleep(0)  # this process may still take itself for the controller
                 elif await self.purge(PAUSE_SECONDS):
                     self._wanted.set()

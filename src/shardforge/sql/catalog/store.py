@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import META_SHARD, Timestamp
+from shardforge.rpc.peers import Peers
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
@@ -39,7 +40,6 @@ from shardforge.sql.catalog.sharing import journal, readability
 from shardforge.sql.catalog.sharing.bootstrap import prepare
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.notes import Notes
-from shardforge.sql.catalog.sharing.peers import Peers
 from shardforge.sql.catalog.sharing.publisher import Publisher
 from shardforge.sql.catalog.sharing.row_numbers import RowNumbers
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore

@@ -105,9 +105,9 @@ class CopyService:
 
     async def run(self) -> None:
         """Answer until cancelled."""
-        self._membership.answer(PREPARE, self._prepare)
-        self._membership.answer(FETCH, self._fetch)
-        self._membership.answer(CANCEL, self._cancel)
+        self._membership.calls.answer(PREPARE, self._prepare)
+        self._membership.calls.answer(FETCH, self._fetch)
+        self._membership.calls.answer(CANCEL, self._cancel)
         try:
             await asyncio.Event().wait()
         finally:
@@ -318,7 +318,7 @@ class SharedCopy:
         if not starts:
             raise NotCopiedError(reason)
         try:
-            return await self._membership.call(starts[-1], method, argument)
+            return await self._membership.calls.to_process(starts[-1], method, argument)
         except (ConsensusError, NetworkError) as error:
             raise NotCopiedError(reason) from error
 

@@ -101,7 +101,9 @@ def look_after_orphans(instance: Instance, store: Store, new_session: Callable[.
 
     async def drop_orphans() -> None:
         for database, schema in _all_schemas(instance):
-            if not await peers.is_alive(schema.temporary_start) and META_SHARD not in store.coordinator.frozen:
+            has_owner = await store.membership.is_listed(schema.temporary_start)
+            store.membership.check()
+            if not has_owner and META_SHARD not in store.coordinator.frozen:
                 await _drop(instance, new_session, database, schema.name)
 
     async def watch() -> None:

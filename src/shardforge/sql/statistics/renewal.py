@@ -129,8 +129,8 @@ class Renewer:
         self.resting = asyncio.Event()
         """Set while the controller has nothing to do."""
         self._reports = Reports(self._changes, store.membership, clock)
-        store.membership.answer(ACTIVITY, self._on_activity)
-        store.membership.answer(ANALYZING, self._on_analyzing)
+        store.membership.calls.answer(ACTIVITY, self._on_activity)
+        store.membership.calls.answer(ANALYZING, self._on_analyzing)
         catalog.listeners.append(self._published)
 
     # ---- what sessions ask and tell --------------------------------------------------------------
@@ -141,11 +141,11 @@ class Renewer:
 
     async def activity(self) -> dict[int, TableActivity]:
         """The whole cluster's changes and samples, by the tables' numbers in keys."""
-        return await self._store.membership.to_controller(ACTIVITY, None)
+        return await self._store.membership.calls.to_controller(ACTIVITY, None)
 
     async def sample_for_analyze(self, transaction: Transaction, database_id: int, table: Table) -> Sample:
         """The sample for an ANALYZE. The table's changes count from here on, if its transaction commits."""
-        changed = await self._store.membership.to_controller(ANALYZING, (database_id, table.id))
+        changed = await self._store.membership.calls.to_controller(ANALYZING, (database_id, table.id))
         return await Sampler(transaction, table).take(partial(self._landmarks, table, changed))
 
     async def _on_activity(self, _sender: int, _nothing: None) -> dict[int, TableActivity]:

@@ -47,8 +47,8 @@ class Reports:
         self._made = 0
         self._heard: dict[int, int] = {}
         """The last report that each process has sent, since one may come twice."""
-        membership.answer(REPORT, self._on_report)
-        membership.answer(COLLECT, self._on_collect)
+        membership.calls.answer(REPORT, self._on_report)
+        membership.calls.answer(COLLECT, self._on_collect)
 
     async def run(self) -> None:
         """Report until cancelled."""
@@ -58,13 +58,13 @@ class Reports:
             report = self._take()
             try:
                 if report.tables:
-                    await self._membership.to_controller(REPORT, report)
+                    await self._membership.calls.to_controller(REPORT, report)
             except DatabaseError as error:
                 log.debug("some changes are not counted: %s", error)
 
     async def collect(self) -> None:
         """Add what the other processes have not reported yet."""
-        for report in (await self._membership.gather(COLLECT, None)).values():
+        for report in (await self._membership.calls.gather(COLLECT, None)).values():
             self._add(report)
 
     def _take(self) -> Report:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ports import Blocking, Clock
+from shardforge.rpc.retry import Backoff, retry
 from shardforge.scheduler.cleanup import outlast
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import run_preemptible, yield_now
@@ -48,7 +49,7 @@ READS_A_LINK: Final = 8
 """Turns of reading that go before one of linking: unread rows cost each query far more than unlinked ones."""
 GATHER_SECONDS: Final = 0.02
 """Commits of so short a time are read together."""
-RETRY_SECONDS: Final = (1.0, 300.0)
+BACKOFF: Final = Backoff(1.0, 300.0)
 """The first and the longest pause after a failure."""
 DIFFERING_MIN: Final = 1000
 """So many rows that differ from the index are read by their keys, or a quarter of the table."""
@@ -145,9 +146,7 @@ class VectorIndex:
         try:
             return await asyncio.shield(running)
         except asyncio.CancelledError:
-            while not running.done():
-                with suppress(asyncio.CancelledError):  # the first one is raised below
-                    await outlast(running)
+            await outlast(running)
             raise
 
     # ---- the task ----------------------------------------------------------------------------------
@@ -195,23 +194,22 @@ class VectorIndex:
         return Entries(self.definition)
 
     async def _keep_up(self) -> None:
-        clock, pause = self._around.clock, RETRY_SECONDS[0]
+        async def catch_up() -> None:
+            while await self._step():
+                pass
+
+        def failed(error: DatabaseError) -> bool:  # its message may quote a row
+            log.info("vector index %s cannot read its table now: SQLSTATE %s", self.name, error.sqlstate)
+            self._changes.noted.set()
+            return True
+
         while True:
-            try:
-                if await self._step():
-                    continue
-            except DatabaseError as error:  # its message may quote a row
-                log.info("vector index %s cannot read its table now: SQLSTATE %s", self.name, error.sqlstate)
-                self._changes.noted.set()
-                await clock.sleep(pause)
-                pause = min(2 * pause, RETRY_SECONDS[1])
-                continue
-            pause = RETRY_SECONDS[0]
+            await retry(catch_up, BACKOFF, self._around.clock, when=failed)
             self.building = False
             self._idle.set()
             await self._changes.noted.wait()
             self._idle.clear()
-            await clock.sleep(GATHER_SECONDS)
+            await self._around.clock.sleep(GATHER_SECONDS)
 
     async def _step(self) -> bool:
         """Do some of what is due. False: nothing was."""

@@ -17,7 +17,7 @@ import msgspec
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import TxnId
 from shardforge.rpc.calls import NOTHING, Method
-from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers
+from shardforge.rpc.peers import CALL_SECONDS, Peers
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, TableLocks, Ticket, Waiter, modes_of
 
 POLL_SECONDS: Final = 0.3
@@ -133,8 +133,8 @@ class Notes:
                         for mode in modes_of(bits):
                             self._locks.grant(note.owner, table, mode)
         # Until now these were refused and repeated, so no older answer has undone one of them.
-        self._peers.membership.answer(REQUEST, self._on_request)
-        self._peers.membership.answer(RELEASE, self._on_release)
+        self._peers.membership.calls.answer(REQUEST, self._on_request)
+        self._peers.membership.calls.answer(RELEASE, self._on_release)
 
     def _sender(self, start: int) -> _Sender:
         if start not in self._peers.others:  # it has died while its call waited here
@@ -172,7 +172,7 @@ class Notes:
     def _report(self, start: int, holder: Holder, waiter: Waiter, deadlock: tuple[str, str] | None) -> None:
         assert waiter.ticket is not None, "each request of another process has one"
         verdict, peers = Verdict(holder.serial, waiter.ticket, deadlock), self._peers
-        _ = peers.tasks.spawn(peers.persist(lambda: peers.membership.everywhere(VERDICT, verdict, [start])))
+        _ = peers.tasks.spawn(peers.persist(lambda: peers.membership.calls.everywhere(VERDICT, verdict, [start])))
 
     async def _on_release(self, start: int, standing: Standing) -> None:
         await self._reach(standing.position)

@@ -11,11 +11,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from shardforge.errors import declared_dead
 from shardforge.rpc.calls import NOTHING, Method
+from shardforge.rpc.peers import CALL_SECONDS, Peers
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.sql.catalog.sharing import journal
 from shardforge.sql.catalog.sharing.journal import Revision
-from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers, outcome_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.catalog.statistics import Renewals
 from shardforge.sql.catalog.tablelocks import CATALOG, LockOwner, TableLockMode
@@ -38,7 +39,7 @@ class Publisher:
         self._peers = peers
         self._unannounced = 0
         """The newest position that the background has to announce; 0: it rests."""
-        peers.membership.answer(PUBLISHED, lambda _sender, position: catalog.reach(position))
+        peers.membership.calls.answer(PUBLISHED, lambda _sender, position: catalog.reach(position))
 
     async def commit(
         self, transaction: Transaction, changes: Sequence[Change] = (), statistics: Renewals | None = None
@@ -47,7 +48,7 @@ class Publisher:
 
         The work goes on if the caller is cancelled. Raises: what a commit raises; the transaction has ended then.
         """
-        await outcome_of(self._peers.tasks.spawn(self._commit(transaction, changes, statistics or {})))
+        await _outcome_of(self._peers.tasks.spawn(self._commit(transaction, changes, statistics or {})))
 
     async def _commit(self, transaction: Transaction, changes: Sequence[Change], statistics: Renewals) -> None:
         owner = LockOwner()
@@ -128,3 +129,11 @@ class Publisher:
             await self._peers.tell(PUBLISHED, announced)
             await self._peers.clock.sleep(_APART_SECONDS)
         self._unannounced = 0
+
+
+async def _outcome_of(task: asyncio.Task[None]) -> None:
+    """Wait for one of `Peers.tasks`, which goes on if the caller is cancelled. Raises: 57P01 if it was ended."""
+    await asyncio.wait({task})
+    if task.cancelled():
+        raise declared_dead()
+    task.result()

@@ -21,10 +21,10 @@ import msgspec
 from shardforge.encoding.keys import KeyColumn, key_encoder
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.rpc.calls import Method, pack, unpack
+from shardforge.rpc.peers import CALL_SECONDS, Peers
 from shardforge.shard.client import Shard
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
-from shardforge.sql.catalog.sharing.peers import CALL_SECONDS, Peers
 from shardforge.sql.catalog.sharing.reserves import MOST_AHEAD, Reserve, update_position
 from shardforge.sql.catalog.tablelocks import TableLocks
 from shardforge.txn.coordinator import Coordinator
@@ -106,7 +106,7 @@ class SequenceStore:
     def join(self, store: Store, peers: Peers) -> None:
         """Take part in a membership. Without one, only stored positions can be read."""
         self._store, self._peers = store, peers
-        peers.membership.answer(SEQUENCE, self._on_request)
+        peers.membership.calls.answer(SEQUENCE, self._on_request)
         store.services.leaders.next_key = self._next_key
 
     def memories(self) -> Iterable[dict[int, Any]]:
@@ -253,7 +253,7 @@ class SequenceStore:
             total = sum(request.count for request, _ in together)
             request = _Request(next(self._numbers), head.sequence, head.action, head.value, total)
             try:
-                value, left = await peers.membership.to_controller(SEQUENCE, request)
+                value, left = await peers.membership.calls.to_controller(SEQUENCE, request)
             except DatabaseError as error:
                 for _ in together:  # values that could not be given back are a gap
                     _settle(queue.popleft()[1], (0, 0) if head.action is _Action.GIVE_BACK else copy(error))

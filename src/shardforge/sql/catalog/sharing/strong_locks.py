@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import TxnId
+from shardforge.rpc.peers import Peers
 from shardforge.sql.catalog.sharing.notes import (
     IN_FORCE,
     POLL_SECONDS,
@@ -26,7 +27,6 @@ from shardforge.sql.catalog.sharing.notes import (
     Step,
     Verdict,
 )
-from shardforge.sql.catalog.sharing.peers import Peers
 from shardforge.sql.catalog.tablelocks import STRONG, LockOwner, TableLockMode, Waiter
 
 if TYPE_CHECKING:
@@ -57,8 +57,8 @@ class StrongLocks:
         self._peers = peers
         self._numbers = count(1)
         self._holdings: dict[LockOwner, _Holding] = {}
-        peers.membership.answer(IN_FORCE, self._on_newcomer)
-        peers.membership.answer(VERDICT, self._on_verdict)
+        peers.membership.calls.answer(IN_FORCE, self._on_newcomer)
+        peers.membership.calls.answer(VERDICT, self._on_verdict)
 
     async def acquire(
         self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int, refusal: Exception | None

@@ -3,10 +3,8 @@
 `sharing.share` joins an instance to the others for one membership. An instance that reads the past is never joined,
 and its sessions see only each other.
 
-    links                              messages between two processes, in order and once
     advisory_table  advisory_client    advisory locks at the controller, and in their holders' process
     notifications                      NOTIFY to the processes that listen
-    survey                             questions to all processes, for views and functions
     activity  lock_view  backends      those questions, and what is made of their answers
 
 Invariant: a process counts as alive until the roster lacks it. Silence frees no lock and drops no message.

@@ -6,11 +6,11 @@ import re
 from typing import Final, NamedTuple
 
 from shardforge.rpc.calls import NOTHING
+from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.progress import CopyProgress, IndexProgress
 from shardforge.sql.catalog.relations import Activity
 from shardforge.sql.functions.system.system_columns import transaction_number
-from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
 from shardforge.telemetry.counters import Sample

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, TransactionError
 from shardforge.ids import TxnId
 from shardforge.rpc.calls import NOTHING, Method
+from shardforge.rpc.links import BACKOFF, BATCH_SECONDS, Links
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.waits import LockWaits, lock_timeout
 from shardforge.sql.session.cluster.advisory_table import (
@@ -28,7 +29,6 @@ from shardforge.sql.session.cluster.advisory_table import (
     Taken,
     note,
 )
-from shardforge.sql.session.cluster.links import BATCH_SECONDS, PAUSE_SECONDS_MAX, Links
 from shardforge.txn.membership import Membership
 from shardforge.txn.store import Store
 
@@ -204,4 +204,4 @@ async def _roster_of(store: Store, term: int) -> list[int]:
             await store.membership.refresh()
             if store.services.authority.leased_term() == term:
                 return list(store.membership.roster)
-        await asyncio.sleep(PAUSE_SECONDS_MAX)
+        await asyncio.sleep(BACKOFF.longest)

@@ -7,7 +7,7 @@ from typing import Final
 
 from shardforge.ids import TxnId
 from shardforge.rpc.calls import NOTHING
-from shardforge.sql.session.cluster.survey import Question
+from shardforge.rpc.questions import Question
 from shardforge.sql.session.cluster.system_settings import RELOAD
 from shardforge.sql.session.instance import Instance
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeVar
 
+from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each, wait_here
 from shardforge.shard.leader.locks import LockStrength, LockTable
 from shardforge.sql.catalog.keyspace import table_finder
@@ -16,7 +17,6 @@ from shardforge.sql.catalog.relations import AdvisoryLock, RowLock
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.advisory import Tag
-from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.store import Store
 

@@ -17,8 +17,8 @@ import msgspec
 
 from shardforge.errors import QueryError
 from shardforge.rpc.calls import NOTHING, Method
+from shardforge.rpc.links import BATCH_SECONDS, Links
 from shardforge.sql.session.channels import Channels, Deliveries, Notification, Sent
-from shardforge.sql.session.cluster.links import BATCH_SECONDS, Links
 from shardforge.txn.membership import Membership
 
 PIECE_BYTES: Final = 8 * 1024

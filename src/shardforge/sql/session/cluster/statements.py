@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from shardforge.rpc.calls import NOTHING
+from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each
-from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry.statement_metrics import Figures, Identity, summed
 from shardforge.versions import ClusterVersion

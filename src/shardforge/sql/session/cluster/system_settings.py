@@ -15,7 +15,7 @@ import msgspec
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
-from shardforge.sql.session.cluster.survey import Question
+from shardforge.rpc.questions import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
@@ -65,7 +65,7 @@ def follow_settings(instance: Instance, membership: Membership) -> None:
         if before - known and membership.alive:
             _ = instance.spawn(read_again())
 
-    membership.answer(_ALTERED, lambda _sender, _nothing: read_settings(instance))
+    membership.calls.answer(_ALTERED, lambda _sender, _nothing: read_settings(instance))
     membership.listeners.append(on_roster)
 
 
@@ -83,7 +83,7 @@ async def change_settings(instance: Instance, change: Callable[[dict[str, str]],
         await transact(instance.store.coordinator, write)
     finally:  # a commit that has failed may have happened all the same
         await read_settings(instance)
-        await membership.everywhere(_ALTERED, None)
+        await membership.calls.everywhere(_ALTERED, None)
 
 
 async def _reload(instance: Instance, _: None) -> bool:

@@ -6,7 +6,6 @@ slot is free as soon as its node is lost. If a silent node goes on sending, it s
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
@@ -18,6 +17,8 @@ from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.ids import Timestamp
 from shardforge.rpc.calls import NOTHING
+from shardforge.rpc.questions import Question
+from shardforge.rpc.retry import Backoff, retry
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions, advanced, lowest_row
 from shardforge.sql.catalog.replication.slots import (
@@ -29,7 +30,6 @@ from shardforge.sql.catalog.replication.slots import (
     all_slots,
     change_slot,
 )
-from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
@@ -183,14 +183,10 @@ class SessionSlots:
         self._session.sending.pop(name, None)
 
     async def _when_free(self, name: str, decide: slots.Decision, seconds: float) -> Slot | None:
-        while True:
-            try:
-                return await change_slot(self._session.coordinator, name, decide)
-            except QueryError as error:
-                seconds -= RETRY_SECONDS
-                if error.sqlstate != "55006" or seconds < 0:
-                    raise
-            await asyncio.sleep(RETRY_SECONDS)
+        change = partial(change_slot, self._session.coordinator, name, decide)
+        return await retry(
+            change, Backoff(RETRY_SECONDS, RETRY_SECONDS), when=lambda error: error.sqlstate == "55006", seconds=seconds
+        )
 
     async def _free(self, name: str, slot: Slot | None) -> Slot:
         session = self._session

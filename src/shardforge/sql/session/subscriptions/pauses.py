@@ -10,10 +10,10 @@ from __future__ import annotations
 from typing import Final, Literal
 
 from shardforge.errors import QueryError
+from shardforge.rpc.questions import Question
 from shardforge.sql.catalog.replication import positions
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.stored_rows import stored_rows
-from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 from shardforge.versions import ClusterVersion

@@ -8,13 +8,13 @@ from typing import Final, NamedTuple, TypeAlias
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ports import Upstream
 from shardforge.rpc.calls import NOTHING
+from shardforge.rpc.questions import Question
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.replication.connections import UNHINDERED
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.replication.positions import Receiving
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.session.cluster.survey import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.replication.pgoutput import lsn_of, lsn_text
 

@@ -15,6 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import DatabaseError, NetworkError, internal_error
+from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import preemptible
@@ -35,7 +36,7 @@ from shardforge.sql.session.subscriptions.source import Source
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 
-RETRY_SECONDS: Final = (0.25, 5.0)
+BACKOFF: Final = Backoff(0.25, 5.0)
 """The first pause after an error, and the longest."""
 _PASSING: Final = ("08", "40", "53", "55P03", "57")
 """The errors that have nothing to do with the changes."""
@@ -100,7 +101,7 @@ class Worker:
             del self._instance.attempts[self._subscription.id]
 
     async def _attempt_again(self) -> None:
-        pause = RETRY_SECONDS[0]
+        pause = BACKOFF.first
         while True:
             state = positions.Receiving(self._subscription.id)
             failure = await self._attempt(state)
@@ -110,7 +111,7 @@ class Worker:
                     return
             except DatabaseError as error:
                 log.debug("the error of a subscription could not be stored: %s", error)
-            pause = RETRY_SECONDS[0] if state.applied_us else min(2 * pause, RETRY_SECONDS[1])
+            pause = BACKOFF.first if state.applied_us else BACKOFF.after(pause)
             await self._instance.clock.sleep(pause)
 
     async def _attempt(self, state: positions.Receiving) -> DatabaseError:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.ids import Timestamp
-from shardforge.sql.session.cluster.survey import Question
+from shardforge.rpc.questions import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import Isolation

@@ -9,20 +9,21 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final, Generic, TypeVar
 
-from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.errors import ConsensusError
 from shardforge.rpc.calls import Method
+from shardforge.rpc.processes import Process
+from shardforge.rpc.retry import Backoff, any_error, retry
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import yield_now
-from shardforge.txn.membership import Membership
 
 M = TypeVar("M")
 
 BATCH_SECONDS: Final = 0.5
 """A batch is sent again if it has no answer after so long."""
-PAUSE_SECONDS_MIN: Final = 0.01
-PAUSE_SECONDS_MAX: Final = 0.2
+BACKOFF: Final = Backoff(0.01, 0.2)
 
 
 class _Link(Generic[M]):
@@ -45,7 +46,7 @@ class Links(Generic[M]):
 
     def __init__(
         self,
-        membership: Membership,
+        membership: Process,
         method: Method[tuple[int, list[M]], None],
         batch_max: int,
         receive: Callable[[int, M], None],
@@ -56,20 +57,20 @@ class Links(Generic[M]):
         self._batch_max = batch_max
         self._receive = receive
         self._links: dict[int, _Link[M]] = {}
-        self._follow_roster()
-        membership.listeners.append(self._follow_roster)
-        membership.answer(method, self._on_batch)
+        self._on_roster()
+        membership.listeners.append(self._on_roster)
+        membership.calls.answer(method, self._on_batch)
 
-    def send(self, start: int, message: M) -> None:
+    def send(self, incarnation: int, message: M) -> None:
         """Send a message. For this process that is a function call, unless earlier messages are queued."""
-        if start == self._membership.start and self.delivery(start) is None:
-            self._receive(start, message)
+        if incarnation == self._membership.start and self.delivery(incarnation) is None:
+            self._receive(incarnation, message)
         else:
-            self.queue(start, (message,))
+            self.queue(incarnation, (message,))
 
-    def queue(self, start: int, messages: Iterable[M]) -> None:
+    def queue(self, incarnation: int, messages: Iterable[M]) -> None:
         """Send messages from the next turn of the loop on. A dead process gets none."""
-        link = self._links.get(start)
+        link = self._links.get(incarnation)
         if link is None:
             return
         for message in messages:
@@ -78,53 +79,50 @@ class Links(Generic[M]):
                 link.filling = True
             link.batches[-1][0].append(message)
         if link.task is None:
-            link.task = asyncio.create_task(self._carry(start, link), name=self._method.name)
+            link.task = asyncio.create_task(self._carry(incarnation, link), name=self._method.name)
 
-    def delivery(self, start: int) -> asyncio.Future[None] | None:
+    def delivery(self, incarnation: int) -> asyncio.Future[None] | None:
         """A future that is done when a process has all messages so far, or is dead; None if that is so already.
 
         Others share it, so wait for it with `asyncio.wait`, which does not cancel it.
         """
-        link = self._links.get(start)
+        link = self._links.get(incarnation)
         return link.batches[-1][1] if link is not None and link.batches else None
 
-    def give_up(self, start: int) -> None:
+    def give_up(self, incarnation: int) -> None:
         """Drop the messages to a process that needs no more."""
-        self._links[start].close()
+        self._links[incarnation].close()
 
     async def close(self) -> None:
         """Send and accept nothing more."""
-        self._membership.listeners.remove(self._follow_roster)
+        self._membership.listeners.remove(self._on_roster)
         links, self._links = self._links.values(), {}
         for link in links:
             link.close()
         await cancel_all(link.task for link in links)
 
-    def _follow_roster(self) -> None:
+    def _on_roster(self) -> None:
         before = self._links
-        self._links = {start: before.pop(start) if start in before else _Link() for start in self._membership.roster}
+        self._links = {
+            incarnation: before.pop(incarnation) if incarnation in before else _Link()
+            for incarnation in self._membership.roster
+        }
         for link in before.values():
             link.close()
 
-    async def _carry(self, start: int, link: _Link[M]) -> None:
-        pause = PAUSE_SECONDS_MIN
+    async def _carry(self, incarnation: int, link: _Link[M]) -> None:
         while link.batches:
             link.filling &= len(link.batches) > 1
-            try:
-                await self._membership.call(start, self._method, (link.sent + 1, link.batches[0][0]))
-            except DatabaseError:
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, PAUSE_SECONDS_MAX)
-                continue
-            link.sent, pause = link.sent + 1, PAUSE_SECONDS_MIN
+            batch = link.sent + 1, link.batches[0][0]
+            call = partial(self._membership.calls.to_process, incarnation, self._method, batch)
+            await retry(call, BACKOFF, when=any_error("a batch of messages is sent again"))
+            link.sent += 1
             link.batches.popleft()[1].set_result(None)
-            if start == self._membership.start:
+            if incarnation == self._membership.start:
                 await yield_now()
         link.task = None
 
     async def _on_batch(self, sender: int, batch: tuple[int, list[M]]) -> None:
-        if self._links and sender not in self._links:
-            await self._membership.refresh()
         link = self._links.get(sender)
         if link is None:
             raise ConsensusError("one of the two processes has left the cluster")

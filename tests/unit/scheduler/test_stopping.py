@@ -1,0 +1,43 @@
+"""Whoever stops tasks returns only when they have ended."""
+
+import asyncio
+from contextlib import suppress
+
+from shardforge.scheduler.cleanup import outlast
+from shardforge.scheduler.waiting import Tasks, cancel_all, finished
+
+
+async def swallowing(cancellations):
+    for _ in range(cancellations):
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+    await asyncio.Event().wait()
+
+
+async def test_a_task_that_swallows_a_cancellation_is_stopped():
+    tasks = Tasks()
+    task = tasks.spawn(swallowing(1))
+    await asyncio.sleep(0)
+    await tasks.stop()
+    assert task.cancelled()
+
+
+async def test_a_stop_that_is_cancelled_leaves_no_task_behind():
+    task = asyncio.create_task(swallowing(1))
+    stopping = asyncio.create_task(cancel_all([task, None]))
+    for _ in range(2):
+        await asyncio.sleep(0)
+    await cancel_all([stopping])
+    assert task.cancelled()
+    assert stopping.cancelled()
+
+
+async def test_work_outlasts_all_cancellations_of_its_waiter():
+    work = asyncio.get_running_loop().create_future()
+    waiter = asyncio.create_task(outlast(work))
+    for _ in range(3):
+        await asyncio.sleep(0)
+        assert waiter.cancel()
+    work.set_result(None)
+    await finished([waiter])
+    assert waiter.cancelled()
