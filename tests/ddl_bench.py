@@ -21,8 +21,8 @@ from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.virtual import virtual_tables
 from shardforge.txn.coordinator import Isolation
-from shardforge.txn.store import open_store
 from tests.inline import Inline
+from tests.stores import open_store
 
 
 class Evaluation:

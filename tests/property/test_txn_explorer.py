@@ -37,7 +37,7 @@ from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.store import Store, start_store
+from tests.stores import LoneStore, start_store
 
 KEYS = [b"h\x00\x00a", b"h\x00\x01b", b"h\x00\x3ec", b"h\x00\x3fd"]
 CLIENTS = 6
@@ -144,7 +144,7 @@ class Exploration:
         self.gates = Gates()
         self.engines: dict[int, MemoryEngine] = {}
         self.logs: dict[int, MemoryLog] = {}
-        self.store: Store
+        self.store: LoneStore
         self.clients: list[asyncio.Task[None]] = []
 
     # ---- the run ---------------------------------------------------------------------------------

@@ -500,12 +500,6 @@ class Host:
             if replica.damage is not None:
                 replica.resign()
 
-    async def drain(self) -> None:
-        """Return when everything proposed so far is applied, refused or lost."""
-        for replica in self.replicas:
-            if replica.failure is None:
-                await replica.drain()
-
     async def close(self) -> None:
         """Finish what is under way and close everything."""
         self._closing = True

@@ -6,27 +6,18 @@ It decides nothing but the order of starting and stopping.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from shardforge.config import Config
-from shardforge.errors import unsupported
-from shardforge.ids import META_SHARD, NodeId
-from shardforge.ports import Blocking, Clock
+from shardforge.ids import META_SHARD
 from shardforge.scheduler.waiting import Signal, Tasks
-from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.host import FilesOf, Host
-from shardforge.shard.leader.reads import Passes
-from shardforge.shard.peers import NoPeers
 from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
-from shardforge.storage.layout import DataDirectory
 from shardforge.txn.commit_keys import CommitKeyCollector
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.history import History
 from shardforge.txn.feeds.protected_timestamps import Holds
-from shardforge.txn.hosts import open_host, replica_options, report_failure
 from shardforge.txn.membership import Membership, join
 from shardforge.txn.reclaim import ReclaimedLocks
 from shardforge.txn.snapshots import Snapshots
@@ -104,19 +95,6 @@ class Store:
         self.services.leaders.garbage.oldest_here = Snapshots().oldest
         await self.membership.end(leave=leave)
 
-    async def close(self) -> None:
-        """Finish what is in the logs and close, host included. A crash instead loses nothing acknowledged."""
-        await self.host.drain()
-        await self.end()
-        await self.services.stop()
-        await self.host.close()
-
-    async def kill(self) -> None:
-        """Stop at once, as a crash would. For tests and simulation."""
-        self.host.kill()
-        await self.end(leave=False)
-        await self.services.stop()
-
     def metrics(self) -> Metrics:
         """Metrics of this process and of the shards that it leads, for monitoring."""
         leaders = self.services.leaders
@@ -152,51 +130,3 @@ async def join_store(services: ShardServices, config: Config) -> Store:
         await host.heard()
     membership = await join(services, snapshots)
     return Store(services, membership, snapshots, config)
-
-
-def _no_filters(_data: bytes) -> Passes:
-    raise unsupported("filters in a store without SQL")
-
-
-async def _alone(host: Host, config: Config, clock: Clock, blocking: Blocking) -> Store:
-    retention_us = config.storage.gc_retention_sec * 1_000_000
-    services = ShardServices(host, NoPeers(), lambda: (), clock, blocking, retention_us, _no_filters)
-    host.start()
-    services.start()
-    await host.serving()
-    store = await join_store(services, config)
-    for leader in list(services.leaders.led.values()):
-        while not (leader.open or leader.over):
-            await leader.changed.wait()
-    return store
-
-
-async def start_store(
-    shards: list[ShardDescriptor],
-    files_of: FilesOf,
-    config: Config,
-    clock: Clock,
-    blocking: Blocking,
-    on_failure: Callable[[Replica, Exception], None],
-) -> Store:
-    """A store of one node over given shards; returns when all of them serve."""
-    node = NodeId(config.cluster.node_id or 1)
-    options = replica_options(config)
-    host = Host(node, files_of, NoPeers(), clock, blocking, options, random.Random(0), on_failure)
-    host.open(shards)
-    return await _alone(host, config, clock, blocking)
-
-
-async def open_store(
-    directory: DataDirectory | None,
-    config: Config,
-    clock: Clock,
-    blocking: Blocking,
-    on_failure: Callable[[Replica, Exception], None] = report_failure,
-) -> Store:
-    """Open, or make, the store of a node that is alone; `directory` None: in memory."""
-    node = NodeId(config.cluster.node_id or 1)
-    host = open_host(
-        directory, config, clock, blocking, NoPeers(), random.Random(0), node, [node], None, None, on_failure
-    )
-    return await _alone(host, config, clock, blocking)

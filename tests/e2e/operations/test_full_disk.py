@@ -21,11 +21,11 @@ from shardforge.errors import DatabaseError
 from shardforge.node.space import DiskWatch
 from shardforge.storage.layout import DataDirectory
 from shardforge.txn.coordinator import Isolation
-from shardforge.txn.store import Store, open_store
 from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.harnesses import full_disk as full_disk_harness
 from tests.e2e.harnesses.full_disk import NoDiskError, fill
 from tests.e2e.servers import ServerProcess
+from tests.stores import LoneStore, open_store
 
 pytestmark = pytest.mark.e2e
 
@@ -105,7 +105,7 @@ def test_a_lone_node_reads_and_deletes_on_a_full_disk_and_writes_again_when_ther
 
 
 @asynccontextmanager
-async def store_on(disk: Path) -> AsyncIterator[Store]:
+async def store_on(disk: Path) -> AsyncIterator[LoneStore]:
     directory, blocking = DataDirectory.open(disk / "data", node_id=1, cluster_name="shardforge"), ThreadBlocking(4)
     store = await open_store(directory, Config(), SystemClock(), blocking)
     watch = DiskWatch(store.host, directory, blocking, SystemClock())
@@ -120,7 +120,7 @@ async def store_on(disk: Path) -> AsyncIterator[Store]:
         directory.close()
 
 
-async def commit(store: Store, key: bytes, value: bytes | None) -> None:
+async def commit(store: LoneStore, key: bytes, value: bytes | None) -> None:
     transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
     transaction.delete(key, blind=True) if value is None else transaction.put(key, value, blind=True)
     await transaction.commit()

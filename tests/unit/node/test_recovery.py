@@ -24,9 +24,9 @@ from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.store import open_store
 from shardforge.versions import NEWEST, OLDEST, VersionState
 from tests.reshaping import settled
+from tests.stores import open_store
 
 CONFIG = replace(Config(), sharding=replace(Config().sharding, initial_shard_count=2))
 LOW, HIGH = b"h\x00\x00low", b"h\xff\x00high"

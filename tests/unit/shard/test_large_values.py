@@ -26,13 +26,13 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.large_values import AHEAD_END, STUBS_END
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.store import Store, open_store
+from tests.stores import LoneStore, open_store
 
 KEYS = [b"h\x00\x00a", b"h\x00\x00b"]
 LARGE = bytes(range(256)) * (STEP_BYTES // 128)
 
 
-async def commit(store: Store, values: dict[bytes, bytes]) -> None:
+async def commit(store: LoneStore, values: dict[bytes, bytes]) -> None:
     transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
     await transaction.lock(sorted(values), LockStrength.UPDATE, WaitPolicy.BLOCK)
     for key, value in values.items():

@@ -37,10 +37,10 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.shards.shardmap import NOBODY, ShardRow, load_rows, row_of
-from shardforge.txn.store import Store, open_store, start_store
 from tests.asynchronous import given_by
 from tests.inline import Inline
 from tests.reshaping import map_of, settled
+from tests.stores import LoneStore, open_store, start_store
 
 APPLIED, REFUSED = Outcome.APPLIED, Outcome.REFUSED
 RC, RR, SER = Isolation
@@ -155,7 +155,7 @@ def test_a_merge_of_another_state_or_serving_term_is_refused(command: Command) -
 # ---- a store that goes on ------------------------------------------------------------------------------
 
 
-def _on_store(test: Callable[[Store], Awaitable[None]]) -> None:
+def _on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
     async def run() -> None:
         store = await _start({shard.id: MemoryFiles() for shard in initial_shards(2, [NODE])})
         try:
@@ -166,7 +166,7 @@ def _on_store(test: Callable[[Store], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-def _on_disk(path: Path, test: Callable[[Store], Awaitable[None]]) -> None:
+def _on_disk(path: Path, test: Callable[[LoneStore], Awaitable[None]]) -> None:
     async def run() -> None:
         directory = DataDirectory.open(path, node_id=1, cluster_name="shardforge")
         config = Config()
@@ -181,7 +181,7 @@ def _on_disk(path: Path, test: Callable[[Store], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-async def _start(files: dict[ShardId, MemoryFiles]) -> Store:
+async def _start(files: dict[ShardId, MemoryFiles]) -> LoneStore:
     return await start_store(
         initial_shards(2, [NODE]),
         lambda shard: files[shard.id],
@@ -192,7 +192,7 @@ async def _start(files: dict[ShardId, MemoryFiles]) -> Store:
     )
 
 
-async def _put(store: Store, *pairs: tuple[bytes, bytes]) -> None:
+async def _put(store: LoneStore, *pairs: tuple[bytes, bytes]) -> None:
     transaction = store.coordinator.begin(RC)
     await transaction.lock([key for key, _ in pairs], LockStrength.UPDATE, WaitPolicy.BLOCK)
     for key, value in pairs:
@@ -200,19 +200,19 @@ async def _put(store: Store, *pairs: tuple[bytes, bytes]) -> None:
     await transaction.commit()
 
 
-async def _get(store: Store, *keys: bytes) -> list[bytes | None]:
+async def _get(store: LoneStore, *keys: bytes) -> list[bytes | None]:
     transaction = store.coordinator.begin(RC, read_only=True)
     found = await transaction.get_many(keys)
     await transaction.rollback()
     return found
 
 
-async def _merge_them(store: Store) -> ShardId:
+async def _merge_them(store: LoneStore) -> ShardId:
     return await (await map_of(store)).merge(ShardId(1))
 
 
 @given_by(_on_store)
-async def test_rows_and_locks_outlive_a_merge(store: Store) -> None:
+async def test_rows_and_locks_outlive_a_merge(store: LoneStore) -> None:
     await _put(store, (LOW, b"1"), (HIGH, b"2"))
     past = store.coordinator.oracle.last
     await _put(store, (LOW, b"3"), (HIGH, b"4"))
@@ -236,11 +236,11 @@ async def test_rows_and_locks_outlive_a_merge(store: Store) -> None:
 
 
 @given_by(_on_store)
-async def test_a_scan_that_began_before_a_merge_finds_what_came_with_it(store: Store) -> None:
+async def test_a_scan_that_began_before_a_merge_finds_what_came_with_it(store: LoneStore) -> None:
     """Its view of the left one is of a moment when that did not have the right one's rows."""
 
     await _put(store, (LOW, b"1"), (HIGH, b"2"))
-    await store.host.drain()
+    await store.drain()
     reader = store.coordinator.begin(RR, read_only=True)
     with closing(reader.open_scan([(b"h", MID), (MID, b"i")], reverse=False)) as scan:
         found = await scan.next(1)
@@ -255,7 +255,7 @@ async def test_a_scan_that_began_before_a_merge_finds_what_came_with_it(store: S
 def test_a_slow_reader_goes_on_on_another_node_when_the_replica_it_reads_is_removed(
     tmp_path: Path, reverse: bool
 ) -> None:
-    async def test(store: Store) -> None:
+    async def test(store: LoneStore) -> None:
         pairs = [(b"h\x00\x30%04d" % number, b"%d" % number) for number in range(500)]
         await _put(store, *pairs)
         expected = pairs[::-1] if reverse else pairs
@@ -276,7 +276,7 @@ def test_a_slow_reader_goes_on_on_another_node_when_the_replica_it_reads_is_remo
 @pytest.mark.interpreted
 @patch("shardforge.shard.client.UNREACHABLE_SECONDS", 0.05)
 def test_a_slow_reader_of_a_replica_that_is_nowhere_else_gets_an_error(tmp_path: Path) -> None:
-    async def test(store: Store) -> None:
+    async def test(store: LoneStore) -> None:
         await _put(store, *((b"h\x00\x30%04d" % number, b"x") for number in range(500)))
         reader = store.coordinator.begin(RR, read_only=True)
         chunks = reader.scan(MID, b"i")
@@ -292,7 +292,7 @@ def test_a_slow_reader_of_a_replica_that_is_nowhere_else_gets_an_error(tmp_path:
 
 
 @given_by(_on_store)
-async def test_what_was_meant_for_the_right_one_is_refused_afterwards(store: Store) -> None:
+async def test_what_was_meant_for_the_right_one_is_refused_afterwards(store: LoneStore) -> None:
     right = store.host.replicas[2]
     term = right.led_term
     await _merge_them(store)
@@ -303,7 +303,7 @@ async def test_what_was_meant_for_the_right_one_is_refused_afterwards(store: Sto
 
 
 @given_by(_on_store)
-async def test_a_merge_that_cannot_be_leaves_both_as_they_were(store: Store) -> None:
+async def test_a_merge_that_cannot_be_leaves_both_as_they_were(store: LoneStore) -> None:
     await _put(store, (HIGH, b"2" * 1000))
     await settled(store)
     before = load_rows(store.host.meta.engine)
@@ -337,7 +337,7 @@ def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> 
     async def first() -> None:
         store = await _start(files)
         await _put(store, (LOW, b"1"), (HIGH, b"2"))
-        await store.host.drain()
+        await store.drain()
         _, left, right = store.host.replicas
         before = right.descriptor
         if step == "whole":

@@ -15,9 +15,9 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import Close
 from shardforge.shard.leader.orphans import Orphans
-from shardforge.txn.store import Store, open_store
 from tests.asynchronous import given_by
 from tests.inline import Inline
+from tests.stores import LoneStore, open_store
 
 CONFIG = replace(Config(), sharding=replace(Config().sharding, strategy="hash", initial_shard_count=2))
 ANCHOR = b"h\x00\x00a"
@@ -25,7 +25,7 @@ FAR = [b"h\x00\x3f%04d" % number for number in range(50)]
 TXN = TxnId(99)
 
 
-def on_store(test: Callable[[Store], Awaitable[None]]) -> None:
+def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
     async def run() -> None:
         store = await open_store(None, CONFIG, SystemClock(), Inline())
         try:
@@ -36,7 +36,7 @@ def on_store(test: Callable[[Store], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-async def orphan(store: Store, *, committed: bool) -> tuple[Leader, Leader]:
+async def orphan(store: LoneStore, *, committed: bool) -> tuple[Leader, Leader]:
     """Its process died before the end of its commit: the leaders of the anchor's shard, and of the other one."""
     home, far = store.router.shard_of(ANCHOR).leader, store.router.shard_of(FAR[0]).leader
     assert home is not far
@@ -46,7 +46,7 @@ async def orphan(store: Store, *, committed: bool) -> tuple[Leader, Leader]:
     return home, far
 
 
-async def resolved_by_the_next_tenure(store: Store, far: Leader) -> None:
+async def resolved_by_the_next_tenure(store: LoneStore, far: Leader) -> None:
     store.services.leaders.renew(far)
     await store.client.ask_at(FAR[0], Close(await store.oracle.next(), wait=True))
 
@@ -59,7 +59,7 @@ def test_an_orphan_is_resolved_piece_by_piece(monkeypatch) -> None:
         sizes.append(len(keys))
         return Resolve(txn, timestamp, keys)
 
-    async def test(store: Store) -> None:
+    async def test(store: LoneStore) -> None:
         _, far = await orphan(store, committed=True)
         monkeypatch.setattr(resolution, "Resolve", counted)
         await resolved_by_the_next_tenure(store, far)
@@ -70,7 +70,7 @@ def test_an_orphan_is_resolved_piece_by_piece(monkeypatch) -> None:
 
 
 @given_by(on_store)
-async def test_intents_without_a_record_abort_for_good(store: Store) -> None:
+async def test_intents_without_a_record_abort_for_good(store: LoneStore) -> None:
     home, far = await orphan(store, committed=False)
     await resolved_by_the_next_tenure(store, far)
     assert await store.coordinator.read_latest(FAR[0]) is None
@@ -79,15 +79,15 @@ async def test_intents_without_a_record_abort_for_good(store: Store) -> None:
 
 
 @given_by(on_store)
-async def test_the_record_stays_while_a_shard_has_intents(store: Store) -> None:
+async def test_the_record_stays_while_a_shard_has_intents(store: LoneStore) -> None:
     home, far = await orphan(store, committed=True)
     assert far.pending.add(PendingCommit(TXN, Timestamp(0), FAR))
     far.pending.commits[TXN].end()  # so this tenure leaves it alone
     assert not await Orphans(home).sweep_records()
-    await store.host.drain()
+    await store.drain()
     assert record_of(home.engine, ANCHOR, TXN) is not None
     await resolved_by_the_next_tenure(store, far)
     assert await Orphans(home).sweep_records()
-    await store.host.drain()
+    await store.drain()
     assert record_of(home.engine, ANCHOR, TXN) is None
     assert await store.coordinator.read_latest(FAR[0]) == b"x"

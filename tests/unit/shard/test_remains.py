@@ -24,8 +24,8 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.options import files_of
 from shardforge.storage.wal.format import unpack_mark
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.store import Store, open_store
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.stores import LoneStore, open_store
 
 SHARD = ShardId(1)
 KEYS = [b"h\x00\x00%03d" % number for number in range(40)]
@@ -34,7 +34,7 @@ SHORT_LOG = replace(Config(), raft=replace(Config().raft, snapshot_interval_entr
 
 
 @asynccontextmanager
-async def running(path: Path, config: Config | None = None) -> AsyncIterator[Store]:
+async def running(path: Path, config: Config | None = None) -> AsyncIterator[LoneStore]:
     """The store of a lone node."""
     directory, blocking = DataDirectory.open(path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
     store = await open_store(directory, config or Config(), SystemClock(), blocking, lambda *_: None)
@@ -44,7 +44,7 @@ async def running(path: Path, config: Config | None = None) -> AsyncIterator[Sto
     directory.close()
 
 
-async def write(store: Store, key: bytes, value: bytes) -> None:
+async def write(store: LoneStore, key: bytes, value: bytes) -> None:
     """Commit one row."""
     transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
     await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
@@ -52,12 +52,12 @@ async def write(store: Store, key: bytes, value: bytes) -> None:
     await transaction.commit()
 
 
-async def values(store: Store) -> list[bytes | None]:
+async def values(store: LoneStore) -> list[bytes | None]:
     """What the rows hold now."""
     return [await store.coordinator.read_latest(key) for key in KEYS]
 
 
-def replica_of(store: Store) -> Replica:
+def replica_of(store: LoneStore) -> Replica:
     """The one with the rows."""
     return next(replica for replica in store.host.replicas if replica.id == SHARD)
 

@@ -52,10 +52,10 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.txn.store import open_store, start_store
 from tests.asynchronous import given_by
 from tests.inline import Inline
 from tests.peers import until
+from tests.stores import open_store, start_store
 
 A, B = b"h\x00\x00a", b"h\x00\x3fb"
 ONE = [NodeId(1)]
@@ -527,7 +527,7 @@ def on_failing_logs(test) -> None:
             lambda replica, _: stopped.append(replica.id),
         )
         await write(store, {A: b"1", B: b"1"})
-        await store.host.drain()
+        await store.drain()
         await asyncio.wait_for(test(store, logs, stopped), 5)
         await store.close()
 

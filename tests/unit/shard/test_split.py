@@ -29,10 +29,10 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.shards.shardmap import ShardRow, load_rows
-from shardforge.txn.store import Store, open_store, start_store
 from tests.asynchronous import given_by
 from tests.inline import Inline
 from tests.reshaping import map_of, settled
+from tests.stores import LoneStore, open_store, start_store
 
 RC, _, SER = Isolation
 LOW, CUT, HIGH = b"h\x00\x01low", b"h\x00\x20", b"h\x00\x30high"
@@ -42,7 +42,7 @@ MEMBERS = ConfState(voters=(1, 2, 3))
 PARENT = ShardDescriptor(ShardId(1), Span(b"", b"s"))
 
 
-def _on_store(test: Callable[[Store], Awaitable[None]]) -> None:
+def _on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
     async def run() -> None:
         store = await open_store(None, Config(), SystemClock(), Inline())
         try:
@@ -53,7 +53,7 @@ def _on_store(test: Callable[[Store], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-async def _put(store: Store, *pairs: tuple[bytes, bytes]) -> None:
+async def _put(store: LoneStore, *pairs: tuple[bytes, bytes]) -> None:
     transaction = store.coordinator.begin(RC)
     await transaction.lock([key for key, _ in pairs], LockStrength.UPDATE, WaitPolicy.BLOCK)
     for key, value in pairs:
@@ -61,14 +61,14 @@ async def _put(store: Store, *pairs: tuple[bytes, bytes]) -> None:
     await transaction.commit()
 
 
-async def _get(store: Store, *keys: bytes) -> list[bytes | None]:
+async def _get(store: LoneStore, *keys: bytes) -> list[bytes | None]:
     transaction = store.coordinator.begin(RC, read_only=True)
     found = await transaction.get_many(keys)
     await transaction.rollback()
     return found
 
 
-async def _split(store: Store, shard: int = 1, at: bytes = CUT) -> ShardId:
+async def _split(store: LoneStore, shard: int = 1, at: bytes = CUT) -> ShardId:
     return await (await map_of(store)).split(ShardId(shard), at)
 
 
@@ -181,7 +181,7 @@ def test_a_parent_that_has_not_noted_the_split_does_not_make_a_directory_incompl
 
 
 @given_by(_on_store)
-async def test_rows_are_there_before_and_after_and_the_child_serves_at_once(store: Store) -> None:
+async def test_rows_are_there_before_and_after_and_the_child_serves_at_once(store: LoneStore) -> None:
     await _put(store, (LOW, b"1"), (HIGH, b"2"))
     past = store.coordinator.oracle.last
     await _put(store, (LOW, b"3"), (HIGH, b"4"))
@@ -204,7 +204,7 @@ async def test_rows_are_there_before_and_after_and_the_child_serves_at_once(stor
 
 
 @given_by(_on_store)
-async def test_a_transaction_keeps_its_locks_and_its_view_over_a_split(store: Store) -> None:
+async def test_a_transaction_keeps_its_locks_and_its_view_over_a_split(store: LoneStore) -> None:
     await _put(store, (LOW, b"1"), (HIGH, b"2"))
     holder = store.coordinator.begin(SER)
     assert await holder.get(HIGH) == b"2"
@@ -222,7 +222,7 @@ async def test_a_transaction_keeps_its_locks_and_its_view_over_a_split(store: St
 
 
 @given_by(_on_store)
-async def test_commits_under_way_outlive_a_split(store: Store) -> None:
+async def test_commits_under_way_outlive_a_split(store: LoneStore) -> None:
     splitting, count = asyncio.create_task(_split(store)), 0
     while not splitting.done():
         count += 1
@@ -233,7 +233,7 @@ async def test_commits_under_way_outlive_a_split(store: Store) -> None:
 
 @pytest.mark.parametrize("cut", [False, True])
 @given_by(_on_store)
-async def test_the_next_controller_settles_a_split_and_a_late_cut_is_refused(store: Store, *, cut: bool) -> None:
+async def test_the_next_controller_settles_a_split_and_a_late_cut_is_refused(store: LoneStore, *, cut: bool) -> None:
     former, attempt = await map_of(store), await store.oracle.next()
     await former.ask(PARENT.id, ORDER, (PARENT.id, BeginMerge(attempt)))
     await former.write([ShardRow(CHILD, Span(CUT, b"s"), 2, PARENT.id)])
@@ -248,7 +248,7 @@ async def test_the_next_controller_settles_a_split_and_a_late_cut_is_refused(sto
 
 
 @given_by(_on_store)
-async def test_what_was_meant_for_the_shard_before_it_was_split_is_refused(store: Store) -> None:
+async def test_what_was_meant_for_the_shard_before_it_was_split_is_refused(store: LoneStore) -> None:
     await _split(store)
     parent = store.host.find(ShardId(1))
     assert parent is not None
@@ -267,7 +267,7 @@ def test_a_replay_comes_to_the_same_state(flushed: bool) -> None:
     files = {shard.id: MemoryFiles(shelf=shelf) for shard in initial_shards(1, [NODE])}
     made = {shard.id: shard for shard in initial_shards(1, [NODE])}
 
-    async def start() -> Store:
+    async def start() -> LoneStore:
         return await start_store(
             list(made.values()),
             lambda shard: files[shard.id],
@@ -286,7 +286,7 @@ def test_a_replay_comes_to_the_same_state(flushed: bool) -> None:
         assert parent is not None
         if flushed:
             await parent.flush()
-        await store.host.drain()
+        await store.drain()
         await store.kill()
 
     async def second() -> None:

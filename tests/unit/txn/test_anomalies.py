@@ -14,15 +14,15 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import TransactionError
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
-from shardforge.txn.store import Store, open_store
 from tests.asynchronous import given_by
 from tests.inline import Inline
+from tests.stores import LoneStore, open_store
 
 RC, RR, SER = Isolation
 A, B, B2 = b"h\x00\x00a", b"h\x00\x3fb", b"h\x00\x3fbb"
 
 
-def on_store(test: Callable[[Store], Awaitable[None]]) -> None:
+def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
     """Run `test` on a fresh store in which a and b are 1."""
 
     async def run() -> None:
@@ -36,7 +36,7 @@ def on_store(test: Callable[[Store], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-async def write(store: Store, values: dict[bytes, bytes | None], level: Isolation = RC) -> None:
+async def write(store: LoneStore, values: dict[bytes, bytes | None], level: Isolation = RC) -> None:
     transaction = store.coordinator.begin(level)
     for key, value in values.items():
         await set_row(transaction, key, value)
@@ -64,7 +64,7 @@ async def fails_with(sqlstate: str, work: Awaitable[object]) -> None:
 
 @pytest.mark.parametrize("level", list(Isolation))
 @given_by(on_store)
-async def test_no_dirty_read(store: Store, *, level):
+async def test_no_dirty_read(store: LoneStore, *, level):
     writer = store.coordinator.begin(RC)
     await set_row(writer, A, b"2")
     reader = store.coordinator.begin(level)
@@ -74,7 +74,7 @@ async def test_no_dirty_read(store: Store, *, level):
 
 
 @given_by(on_store)
-async def test_read_committed_sees_each_statement_anew(store: Store):
+async def test_read_committed_sees_each_statement_anew(store: LoneStore):
     reader = store.coordinator.begin(RC)
     assert await reader.get(A) == b"1"
     await write(store, {A: b"2"})
@@ -85,7 +85,7 @@ async def test_read_committed_sees_each_statement_anew(store: Store):
 
 @pytest.mark.parametrize("level", [RR, SER])
 @given_by(on_store)
-async def test_no_read_skew(store: Store, *, level):
+async def test_no_read_skew(store: LoneStore, *, level):
     reader = store.coordinator.begin(level)
     assert await reader.get(A) == b"1"
     await write(store, {A: b"2", B: b"2"})
@@ -97,7 +97,7 @@ async def test_no_read_skew(store: Store, *, level):
 
 @pytest.mark.parametrize("level", [RR, SER])
 @given_by(on_store)
-async def test_lost_update_is_refused(store: Store, *, level):
+async def test_lost_update_is_refused(store: LoneStore, *, level):
     transaction = store.coordinator.begin(level)
     assert await transaction.get(A) == b"1"
     await write(store, {A: b"2"})
@@ -107,7 +107,7 @@ async def test_lost_update_is_refused(store: Store, *, level):
 
 
 @given_by(on_store)
-async def test_read_committed_is_told_that_the_row_changed(store: Store):
+async def test_read_committed_is_told_that_the_row_changed(store: LoneStore):
     transaction = store.coordinator.begin(RC)
     assert await transaction.get(A) == b"1"
     await write(store, {A: b"2"})
@@ -123,7 +123,7 @@ def write_skew(level: Isolation) -> list[str]:
     """Each reads both rows and writes the other one; which commits fail."""
     failures: list[str] = []
 
-    async def test(store: Store) -> None:
+    async def test(store: LoneStore) -> None:
         one, two = store.coordinator.begin(level), store.coordinator.begin(level)
         for transaction in (one, two):
             assert await transaction.get(A) == b"1"
@@ -149,7 +149,7 @@ def test_write_skew_passes_at_repeatable_read():
 
 
 @given_by(on_store)
-async def test_write_skew_of_simultaneous_commits_is_refused(store: Store):
+async def test_write_skew_of_simultaneous_commits_is_refused(store: LoneStore):
     one, two = store.coordinator.begin(SER), store.coordinator.begin(SER)
     for transaction, key in ((one, A), (two, B)):
         assert await transaction.get(A) == await transaction.get(B) == b"1"
@@ -162,7 +162,7 @@ def phantom(level: Isolation) -> list[str]:
     """Each counts the rows of a span and inserts one into it; which commits fail."""
     failures: list[str] = []
 
-    async def test(store: Store) -> None:
+    async def test(store: LoneStore) -> None:
         one, two = store.coordinator.begin(level), store.coordinator.begin(level)
         for transaction in (one, two):
             assert await span(transaction) == [A, B]
@@ -184,7 +184,7 @@ def test_phantoms_are_refused_when_serializable():
 
 
 @given_by(on_store)
-async def test_a_row_deleted_from_a_scanned_span_is_a_conflict(store: Store):
+async def test_a_row_deleted_from_a_scanned_span_is_a_conflict(store: LoneStore):
     transaction = store.coordinator.begin(SER)
     assert await span(transaction) == [A, B]
     await write(store, {B: None})
@@ -193,7 +193,7 @@ async def test_a_row_deleted_from_a_scanned_span_is_a_conflict(store: Store):
 
 
 @given_by(on_store)
-async def test_a_limited_scan_conflicts_only_with_what_it_saw(store: Store):
+async def test_a_limited_scan_conflicts_only_with_what_it_saw(store: LoneStore):
     transaction = store.coordinator.begin(SER)
     assert await span(transaction, limit=1) == [A]
     await write(store, {B: b"2"})
@@ -207,7 +207,7 @@ async def test_a_limited_scan_conflicts_only_with_what_it_saw(store: Store):
 
 
 @given_by(on_store)
-async def test_an_absent_key_that_was_read_is_a_conflict(store: Store):
+async def test_an_absent_key_that_was_read_is_a_conflict(store: LoneStore):
     transaction = store.coordinator.begin(SER)
     assert await transaction.get(B2) is None
     await write(store, {B2: b"1"})
@@ -216,7 +216,7 @@ async def test_an_absent_key_that_was_read_is_a_conflict(store: Store):
 
 
 @given_by(on_store)
-async def test_a_read_only_transaction_never_fails(store: Store):
+async def test_a_read_only_transaction_never_fails(store: LoneStore):
     transaction = store.coordinator.begin(SER)
     assert await transaction.get(A) == b"1"
     await write(store, {A: b"2", B: b"2"})
@@ -225,7 +225,7 @@ async def test_a_read_only_transaction_never_fails(store: Store):
 
 
 @given_by(on_store)
-async def test_a_commit_is_visible_to_whoever_begins_after_it(store: Store):
+async def test_a_commit_is_visible_to_whoever_begins_after_it(store: LoneStore):
     for number in range(20):
         value = b"%d" % number
         await write(store, {A: value, B: value})

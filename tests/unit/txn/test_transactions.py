@@ -11,23 +11,23 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import TransactionError
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
-from shardforge.txn.store import Store, open_store
 from tests.asynchronous import given_by
 from tests.inline import Inline
+from tests.stores import LoneStore, open_store
 
 RC, RR, SER = Isolation
 UPDATE = LockStrength.UPDATE
 A, B, C = b"h\x00\x00a", b"h\x00\x3fb", b"h\x00\x3fc"
 
 
-def on_store(test: Callable[[Store], Awaitable[None]]) -> None:
+def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
     """Run `test` on a fresh store; afterwards nothing may be left behind."""
 
     async def run() -> None:
         store = await open_store(None, Config(), SystemClock(), Inline())
         try:
             await asyncio.wait_for(test(store), 5)
-            await store.host.drain()
+            await store.drain()
             figures = store.metrics()
             for name in ("locks_held", "locks_waiting", "snapshots_active", "transactions_active"):
                 assert figures[name] == 0, name
@@ -47,7 +47,7 @@ async def settle() -> None:
 
 
 @given_by(on_store)
-async def test_a_lock_waits_for_the_commit_and_returns_what_it_wrote(store: Store):
+async def test_a_lock_waits_for_the_commit_and_returns_what_it_wrote(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A, B)
     waiting = asyncio.create_task(lock(two, A))
@@ -61,7 +61,7 @@ async def test_a_lock_waits_for_the_commit_and_returns_what_it_wrote(store: Stor
 
 
 @given_by(on_store)
-async def test_a_lock_outlives_the_tenure_that_granted_it(store: Store):
+async def test_a_lock_outlives_the_tenure_that_granted_it(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
     store.services.leaders.renew(store.router.shard_of(A).leader)
@@ -74,7 +74,7 @@ async def test_a_lock_outlives_the_tenure_that_granted_it(store: Store):
 
 
 @given_by(on_store)
-async def test_nowait_and_skip_locked(store: Store):
+async def test_nowait_and_skip_locked(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
     with pytest.raises(TransactionError) as caught:
@@ -87,7 +87,7 @@ async def test_nowait_and_skip_locked(store: Store):
 
 
 @given_by(on_store)
-async def test_lock_timeout(store: Store):
+async def test_lock_timeout(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
     two.lock_timeout_ms = 1
@@ -100,7 +100,7 @@ async def test_lock_timeout(store: Store):
 
 
 @given_by(on_store)
-async def test_a_cancelled_wait_leaves_nothing_behind(store: Store):
+async def test_a_cancelled_wait_leaves_nothing_behind(store: LoneStore):
     one, two, three = (store.coordinator.begin(RC) for _ in range(3))
     await lock(one, A)
     waiting = asyncio.create_task(lock(two, A))
@@ -115,7 +115,7 @@ async def test_a_cancelled_wait_leaves_nothing_behind(store: Store):
 
 
 @given_by(on_store)
-async def test_a_wait_cancelled_in_the_turn_of_its_grant_is_released(store: Store):
+async def test_a_wait_cancelled_in_the_turn_of_its_grant_is_released(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
     waiting = asyncio.create_task(lock(two, A))
@@ -127,7 +127,7 @@ async def test_a_wait_cancelled_in_the_turn_of_its_grant_is_released(store: Stor
 
 
 @given_by(on_store)
-async def test_a_deadlock_over_two_shards_has_one_victim_at_once(store: Store):
+async def test_a_deadlock_over_two_shards_has_one_victim_at_once(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
     await lock(two, B)
@@ -143,7 +143,7 @@ async def test_a_deadlock_over_two_shards_has_one_victim_at_once(store: Store):
 
 
 @given_by(on_store)
-async def test_a_deadlock_may_end_another_than_the_one_that_closed_it(store: Store):
+async def test_a_deadlock_may_end_another_than_the_one_that_closed_it(store: LoneStore):
     old, young = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(old, A)
     await lock(young, B)
@@ -160,7 +160,7 @@ async def test_a_deadlock_may_end_another_than_the_one_that_closed_it(store: Sto
 
 
 @given_by(on_store)
-async def test_own_writes_show_in_reads_and_scans(store: Store):
+async def test_own_writes_show_in_reads_and_scans(store: LoneStore):
     setup = store.coordinator.begin(RC)
     await lock(setup, A, B)
     setup.put(A, b"1")
@@ -181,7 +181,7 @@ async def test_own_writes_show_in_reads_and_scans(store: Store):
 
 
 @given_by(on_store)
-async def test_savepoints_take_back_writes_and_locks(store: Store):
+async def test_savepoints_take_back_writes_and_locks(store: LoneStore):
     transaction, other = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(transaction, A)
     transaction.put(A, b"1")
@@ -205,7 +205,7 @@ async def test_savepoints_take_back_writes_and_locks(store: Store):
 
 
 @given_by(on_store)
-async def test_rollback_to_a_savepoint_gives_back_a_stronger_lock(store: Store):
+async def test_rollback_to_a_savepoint_gives_back_a_stronger_lock(store: LoneStore):
     transaction, other = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(transaction, A, strength=LockStrength.SHARE)
     point = transaction.savepoint()
@@ -218,7 +218,7 @@ async def test_rollback_to_a_savepoint_gives_back_a_stronger_lock(store: Store):
 
 
 @given_by(on_store)
-async def test_reads_and_locks_that_need_not_wait_do_not_suspend(store: Store):
+async def test_reads_and_locks_that_need_not_wait_do_not_suspend(store: LoneStore):
     await store.oracle.next()
     transaction = store.coordinator.begin(RC)
     with pytest.raises(StopIteration):
@@ -231,7 +231,7 @@ async def test_reads_and_locks_that_need_not_wait_do_not_suspend(store: Store):
 
 
 @given_by(on_store)
-async def test_a_row_must_be_locked_to_be_written(store: Store):
+async def test_a_row_must_be_locked_to_be_written(store: LoneStore):
     transaction = store.coordinator.begin(RC)
     with pytest.raises(AssertionError):
         transaction.put(A, b"1")
@@ -244,7 +244,7 @@ async def test_a_row_must_be_locked_to_be_written(store: Store):
 
 
 @given_by(on_store)
-async def test_a_read_only_transaction_cannot_write(store: Store):
+async def test_a_read_only_transaction_cannot_write(store: LoneStore):
     transaction = store.coordinator.begin(RC, read_only=True)
     with pytest.raises(TransactionError) as caught:
         transaction.put(A, b"1", blind=True)
@@ -255,7 +255,7 @@ async def test_a_read_only_transaction_cannot_write(store: Store):
 def test_a_large_commit_goes_in_pieces(monkeypatch):
     monkeypatch.setattr("shardforge.shard.weights.COMMAND_BYTES_MAX", 2000)
 
-    async def test(store: Store) -> None:
+    async def test(store: LoneStore) -> None:
         for spread in ([b"\x00"], [b"\x00", b"\x3f"]):
             keys = [b"h\x00" + spread[n % len(spread)] + b"%03d" % n for n in range(200)]
             transaction = store.coordinator.begin(RC)
@@ -265,11 +265,11 @@ def test_a_large_commit_goes_in_pieces(monkeypatch):
             await transaction.commit()
             reader = store.coordinator.begin(RC)
             assert await reader.get_many(keys) == keys
-            await store.host.drain()
+            await store.drain()
             reader.begin_statement()
             assert await reader.get_many(keys) == keys
             await reader.rollback()
-            await store.host.drain()
+            await store.drain()
         figures = store.metrics()
         assert figures["commit_marks"] == figures["intents"] == 0
 
@@ -277,7 +277,7 @@ def test_a_large_commit_goes_in_pieces(monkeypatch):
 
 
 @given_by(on_store)
-async def test_hot_rows_are_collected(store: Store):
+async def test_hot_rows_are_collected(store: LoneStore):
     garbage = store.services.leaders.garbage
     garbage._retention_us = 0
     for number in range(50):
@@ -294,12 +294,12 @@ async def test_hot_rows_are_collected(store: Store):
         await transaction.commit()
     await store.membership.renew()
     assert garbage.collect() == 49, "all but the version that the reader needs, and newer"
-    await store.host.drain()
+    await store.drain()
     assert await reader.get(A) == b"49"
     await reader.rollback()
     await store.membership.renew()
     garbage.collect()
-    await store.host.drain()
+    await store.drain()
     assert len(garbage) == 0
     engine = store.router.shard_of(A).leader.engine
     assert list(engine.scan(b"v", b"w")) == []

@@ -23,10 +23,10 @@ from shardforge.sql.pgdata import procs
 from shardforge.storage import mvcc
 from shardforge.txn.coordinator import Isolation
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.store import open_store
 from tests.inline import Inline
 from tests.inprocess import run, running_node, session_of
 from tests.remote_filters import Scan
+from tests.stores import open_store
 
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, a int, s text, d date, ts timestamptz, j json, ai int[])"
 

@@ -1,0 +1,96 @@
+"""The store of a node that is alone and has no SQL."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+
+from shardforge.config import Config
+from shardforge.errors import unsupported
+from shardforge.ids import NodeId
+from shardforge.ports import Blocking, Clock
+from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.host import FilesOf, Host
+from shardforge.shard.leader.reads import Passes
+from shardforge.shard.peers import NoPeers
+from shardforge.shard.replica import Replica
+from shardforge.shard.services import ShardServices
+from shardforge.storage.layout import DataDirectory
+from shardforge.txn.hosts import open_host, replica_options, report_failure
+from shardforge.txn.membership import join
+from shardforge.txn.snapshots import Snapshots
+from shardforge.txn.store import Store
+
+
+class LoneStore(Store):
+    """A store that owns its host and services, which otherwise belong to a node."""
+
+    async def drain(self) -> None:
+        """Return when everything proposed so far is applied, refused or lost."""
+        for replica in self.host.replicas:
+            if replica.failure is None:
+                await replica.drain()
+
+    async def close(self) -> None:
+        """Finish what is in the logs and close, host included. A crash instead loses nothing acknowledged."""
+        await self.drain()
+        await self.end()
+        await self.services.stop()
+        await self.host.close()
+
+    async def kill(self) -> None:
+        """Stop at once, as a crash would."""
+        self.host.kill()
+        await self.end(leave=False)
+        await self.services.stop()
+
+
+def _no_filters(_data: bytes) -> Passes:
+    raise unsupported("filters in a store without SQL")
+
+
+async def _alone(host: Host, config: Config, clock: Clock, blocking: Blocking) -> LoneStore:
+    retention_us = config.storage.gc_retention_sec * 1_000_000
+    services = ShardServices(host, NoPeers(), lambda: (), clock, blocking, retention_us, _no_filters)
+    host.start()
+    services.start()
+    await host.serving()
+    while host.replaying:
+        await host.heard()
+    snapshots = Snapshots()
+    store = LoneStore(services, await join(services, snapshots), snapshots, config)
+    for leader in list(services.leaders.led.values()):
+        while not (leader.open or leader.over):
+            await leader.changed.wait()
+    return store
+
+
+async def start_store(
+    shards: list[ShardDescriptor],
+    files_of: FilesOf,
+    config: Config,
+    clock: Clock,
+    blocking: Blocking,
+    on_failure: Callable[[Replica, Exception], None],
+) -> LoneStore:
+    """A store of one node over given shards; returns when all of them serve."""
+    node = NodeId(config.cluster.node_id or 1)
+    options = replica_options(config)
+    host = Host(node, files_of, NoPeers(), clock, blocking, options, random.Random(0), on_failure)
+    host.open(shards)
+    return await _alone(host, config, clock, blocking)
+
+
+async def open_store(
+    directory: DataDirectory | None,
+    config: Config,
+    clock: Clock,
+    blocking: Blocking,
+    on_failure: Callable[[Replica, Exception], None] = report_failure,
+) -> LoneStore:
+    """Open, or make, the store of a node that is alone; `directory` None: in memory."""
+    node = NodeId(config.cluster.node_id or 1)
+    host = open_host(
+        directory, config, clock, blocking, NoPeers(), random.Random(0), node, [node], None, None, on_failure
+    )
+    return await _alone(host, config, clock, blocking)
