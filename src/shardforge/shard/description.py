@@ -21,14 +21,10 @@ class _Description(msgspec.Struct, frozen=True, array_like=True):
     absorbed: tuple[ShardId, ...] = ()
 
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(_Description)
-
-
 def put_description(shard: ShardDescriptor, *, sealed: bool = False) -> Write:
     """The engine's note of a shard's span and epoch."""
     description = _Description(shard.span, shard.epoch, sealed, shard.absorbed)
-    return mvcc.put_description(_encoder.encode(description))
+    return mvcc.put_description(msgspec.msgpack.encode(description))
 
 
 def described(reader: Reader, made: ShardDescriptor) -> ShardDescriptor:
@@ -36,11 +32,11 @@ def described(reader: Reader, made: ShardDescriptor) -> ShardDescriptor:
     data = mvcc.description(reader)
     if data is None:
         return made
-    found = _decoder.decode(data)
+    found = msgspec.msgpack.decode(data, type=_Description)
     return msgspec.structs.replace(made, span=found.span, epoch=found.epoch, absorbed=found.absorbed)
 
 
 def is_sealed(reader: Reader) -> bool:
     """Whether nothing may change what the shard holds."""
     data = mvcc.description(reader)
-    return data is not None and _decoder.decode(data).sealed
+    return data is not None and msgspec.msgpack.decode(data, type=_Description).sealed

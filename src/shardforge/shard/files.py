@@ -10,9 +10,10 @@ with the files that they have open.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -52,89 +53,80 @@ class ReadOnly(msgspec.Struct, frozen=True):
     """Some of what they wrote, as far as it can be told."""
 
 
-class ShardFiles(Protocol):
-    """One replica's storage. Every method blocks."""
+class ShardFiles(ABC):
+    """One replica's storage. Every method blocks. The defaults are for storage without files, which needs no repair."""
 
-    damage: DamageError | None
+    damage: DamageError | None = None
     """The damage that was found outside the engine and the log."""
 
     @property
     def alone(self) -> bool:
         """Whether no other node belongs to the cluster, so that `open_salvaged` may repair what is damaged."""
-        ...
+        return False
 
     @property
     def kept(self) -> ReadOnly | None:
         """The argument of `keep_files`, from this process or an earlier one."""
-        ...
+        return None
 
+    @abstractmethod
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left. Raises DamageError."""
-        ...
 
     def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
         """Salvage the only copy of a damaged shard (`repair.salvage`). Raises DamageError if nothing is left."""
-        ...
+        return self.open()
 
+    @abstractmethod
     def renew(self, engine: Engine) -> Engine:
         """An engine that takes writes, over the files of one that takes none any more, as of its last flush.
 
         If those are damaged, it rewrites no files and counts as damaged too.
         """
-        ...
 
+    @abstractmethod
     def stage(self) -> Engine:
         """An empty engine beside the present one, for `install` or `drop`."""
-        ...
 
     def drop(self, staged: Engine) -> None:
         """Remove a staged engine that is not installed."""
-        ...
+        staged.close()
 
     def replace(self, staged: Engine, damaged: Engine) -> None:
         """Make the staged engine, which holds what the damaged one does, the shard's; the log goes on as it is."""
-        ...
+        staged.flush()
 
-    def discard(self, damaged: Engine) -> None:
-        """Close an engine that another one has replaced."""
-        ...
-
-    def tell(self, repaired: str) -> None:
+    def tell(self, repaired: str) -> None:  # noqa: B027
         """Note damage that cost nothing, for people."""
-        ...
 
+    @abstractmethod
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
         """Put the staged engine in the old one's place, durably, and the log behind it. Both engines are closed."""
-        ...
 
-    def keep_files(self, why: ReadOnly) -> None:
+    def keep_files(self, why: ReadOnly) -> None:  # noqa: B027
         """Open engines from now on that rewrite no files: some are damaged, and there is no other copy."""
-        ...
 
-    def copy_catalog(self, engine: Engine, since: int) -> None:
+    def copy_catalog(self, engine: Engine, since: int) -> None:  # noqa: B027
         """Have a second copy of the engine's state, as of entry `since` or a later one. Raises OSError."""
-        ...
 
-    def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:
+    def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:  # noqa: B027
         """Note span, epoch and replicas where people look for them, and a start does."""
-        ...
 
+    @abstractmethod
     def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
         """Make the child of a division out of the parent's engine, durably; None: it is there already."""
-        ...
 
     def checks(self) -> Iterator[Check]:
         """Checks that together read what belongs to neither engine nor log."""
-        ...
+        return iter(())
 
 
-class MemoryFiles:
+class MemoryFiles(ShardFiles):
     """A replica that lives and dies with the process."""
 
     def __init__(
         self, engine: MemoryEngine | None = None, log: MemoryLog | None = None, shelf: Shelf | None = None
     ) -> None:
-        self.damage: DamageError | None = None
         self.engine = engine or MemoryEngine()
         self.log = log or MemoryLog()
         self._shelf = {} if shelf is None else shelf
@@ -159,21 +151,6 @@ class MemoryFiles:
         """An empty engine."""
         return MemoryEngine()
 
-    def drop(self, staged: Engine) -> None:
-        """Forget a staged engine."""
-        staged.close()
-
-    def replace(self, staged: Engine, damaged: Engine) -> None:
-        """Let it survive a crash."""
-        staged.flush()
-
-    def discard(self, damaged: Engine) -> None:
-        """Forget it."""
-        damaged.close()
-
-    def tell(self, repaired: str) -> None:
-        """Do nothing: nobody reads reports of repairs in memory."""
-
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
         """Put the staged engine in the old one's place."""
         assert isinstance(staged, MemoryEngine)
@@ -182,33 +159,6 @@ class MemoryFiles:
         self.engine = staged
         old.close()
         return staged
-
-    def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
-        """Open the shard as usual: memory leaves nothing to salvage."""
-        return self.open()
-
-    @property
-    def alone(self) -> bool:
-        """False: memory cannot be repaired."""
-        return False
-
-    @property
-    def kept(self) -> ReadOnly | None:
-        """None: memory has no files to keep."""
-        return None
-
-    def keep_files(self, why: ReadOnly) -> None:
-        """Do nothing: memory has no files."""
-
-    def copy_catalog(self, engine: Engine, since: int) -> None:
-        """Do nothing: memory has no files that could be damaged."""
-
-    def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:
-        """Do nothing: nobody reads the metadata of a shard in memory."""
-
-    def checks(self) -> Iterator[Check]:
-        """No checks: memory has no files."""
-        return iter(())
 
     def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
         """Make the child of a division, unless the shelf has it."""
@@ -229,11 +179,10 @@ Shelf: TypeAlias = dict[ShardId, tuple[ShardDescriptor, MemoryFiles]]
 """The shards that came out of splits on one node with replicas in memory, as they were made."""
 
 
-class DiskFiles:
+class DiskFiles(ShardFiles):
     """A replica in its folder of the data directory."""
 
     def __init__(self, directory: DataDirectory, shard: int, memory: SharedMemory, compression: Compression) -> None:
-        self.damage: DamageError | None = None
         self._directory = directory
         self._shard = shard
         self._folder = directory.shard(shard)
@@ -253,7 +202,7 @@ class DiskFiles:
         try:
             engine = self._engine(path)
             if installing:
-                self._follow(log, engine)
+                self._finish_install(log, engine)
             remove_others(self._folder.path)
         except BaseException:
             log.close()
@@ -277,8 +226,7 @@ class DiskFiles:
         """Remove a staged engine and its folder."""
         assert isinstance(staged, RocksEngine)
         if staged.damage is not None:
-            what = f"shard {self._shard}: a copy on its way here was damaged, and is fetched again"
-            self._directory.repaired.append(f"{what}: {staged.damage.message}")
+            self.tell(f"a copy on its way here was damaged, and is fetched again: {staged.damage.message}")
         staged.close()
         if staged is not self._chosen:
             remove(staged.path)
@@ -287,10 +235,6 @@ class DiskFiles:
         """Make the staged engine's folder `data`."""
         self._promote(staged, damaged, installing=False)
 
-    def discard(self, damaged: Engine) -> None:
-        """Readers go on with the files that they have open, or ask again."""
-        damaged.close()
-
     def tell(self, repaired: str) -> None:
         """The node's log, `cluster status` and the events have it."""
         self._directory.repaired.append(f"shard {self._shard}: {repaired}")
@@ -298,7 +242,7 @@ class DiskFiles:
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
         """Make the staged engine the shard's."""
         self._promote(staged, old, installing=True)
-        self._follow(log, staged)
+        self._finish_install(log, staged)
         old.close()
         return staged
 
@@ -418,7 +362,7 @@ class DiskFiles:
         self._directory.place_shard(child.id)
         return DiskFiles(self._directory, child.id, self._memory, self._compression)
 
-    def _follow(self, log: ShardLog, engine: Engine) -> None:
+    def _finish_install(self, log: ShardLog, engine: Engine) -> None:
         """Let the log begin behind the engine of a snapshot."""
         _restart_log(log, engine)
         self._directory.use_folder(self._folder.path / DATA)

@@ -17,7 +17,6 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.shard.consensus import FIRST
-from shardforge.shard.counters import SnapshotCounters
 from shardforge.shard.descriptor import ShardDescriptor, tiles
 from shardforge.shard.detours import Detours
 from shardforge.shard.files import Forked, ReadOnly, ShardFiles
@@ -29,9 +28,9 @@ from shardforge.shard.repair.scrub import Scrub
 from shardforge.shard.replica import Replica
 from shardforge.shard.replica_context import LogCounters, ReplicaContext, ReplicaOptions
 from shardforge.shard.rest import Rest
-from shardforge.shard.snapshot.fetch import Fetch
-from shardforge.shard.snapshot.rate_limit import Pace
+from shardforge.shard.snapshot.fetch import Fetch, Pace
 from shardforge.shard.snapshot.service import States
+from shardforge.shard.snapshot.transfer import SnapshotCounters
 from shardforge.shard.space import NodeSpace
 from shardforge.shard.turns import Turns
 from shardforge.storage import mvcc

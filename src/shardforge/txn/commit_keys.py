@@ -49,10 +49,6 @@ class Committed(NamedTuple):
     record: KeyRecord
 
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(KeyRecord)
-
-
 async def claim(transaction: Transaction, key: bytes) -> Committed | None:
     """Hold the key until the transaction ends; what was committed with it, if anything.
 
@@ -60,12 +56,12 @@ async def claim(transaction: Transaction, key: bytes) -> Committed | None:
     earlier commit ended.
     """
     timestamp, data = await transaction.claim(key)
-    return None if data is None else Committed(Timestamp(timestamp), _decoder.decode(data))
+    return None if data is None else Committed(Timestamp(timestamp), msgspec.msgpack.decode(data, type=KeyRecord))
 
 
 def remember(transaction: Transaction, key: bytes, record: KeyRecord) -> None:
     """Let the transaction, which has claimed the key, commit with it."""
-    transaction.put(key, _encoder.encode(record))
+    transaction.put(key, msgspec.msgpack.encode(record))
 
 
 class CommitKeyCollector:

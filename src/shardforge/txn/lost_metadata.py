@@ -7,10 +7,11 @@ node that is one of several needs none of this: a shard that cannot be opened co
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -32,6 +33,8 @@ from shardforge.txn.shards.shardmap import ShardRow, descriptor_of, load_rows
 NOWHERE: Final = ShardDescriptor(META_SHARD, Span(b"", b""))
 """A shard of which nothing is known."""
 _MEMORY: Final = 4 << 20
+
+T = TypeVar("T")
 
 
 def make_metadata_anew(directory: DataDirectory, node: NodeId) -> None:
@@ -60,12 +63,14 @@ def _shards(
     directory: DataDirectory, known: Sequence[ShardDescriptor], folders: Mapping[ShardId, Path], node: NodeId
 ) -> dict[ShardId, ShardDescriptor]:
     """The shards whose engines are in `folders`, as far as it can be told what they are."""
-    rows = _rows(folders.get(META_SHARD) or _folder_of(directory, META_SHARD))
+    meta = folders.get(META_SHARD) or directory.shard(META_SHARD).path / directory.read_metadata(META_SHARD).data
+    rows: Mapping[ShardId, ShardRow] = {}
+    with suppress(DamageError):
+        rows = _read(meta, load_rows) or {}
     found: dict[ShardId, ShardDescriptor] = {}
     for number, folder in folders.items():
         made = descriptor_of(rows[number]) if number in rows else NOWHERE
-        with _opened(folder) as engine:
-            shard = made if engine is None else described(engine, made)
+        shard = _read(folder, partial(described, made=made)) or made
         if shard is not NOWHERE:
             found[number] = replace(shard, id=number)
     unknown = folders.keys() - found.keys()
@@ -76,48 +81,26 @@ def _shards(
     return found
 
 
-def _rows(meta: Path) -> Mapping[ShardId, ShardRow]:
-    try:
-        with _opened(meta) as engine:
-            return {} if engine is None else load_rows(engine)
-    except DamageError:
-        return {}
-
-
-def _folder_of(directory: DataDirectory, shard: int) -> Path:
-    return directory.shard(shard).path / directory.read_metadata(shard).data
-
-
 def _folder_that_counts(shard: Path) -> Path:
     """The engine's folder that has come furthest: a crash may have left others beside it."""
-    return max(_engine_folders(shard), key=lambda path: (_applied(path), path.stat().st_mtime_ns))
-
-
-def _engine_folders(shard: Path) -> Iterable[Path]:
-    found = [path for path in shard.glob(f"{DATA}*") if path.is_dir()]
-    return found or [shard / DATA]
+    folders = [path for path in shard.glob(f"{DATA}*") if path.is_dir()] or [shard / DATA]
+    return max(folders, key=lambda path: (_applied(path), path.stat().st_mtime_ns))
 
 
 def _applied(folder: Path) -> int:
     try:
-        with _opened(folder) as engine:
-            return 0 if engine is None else applied_of(engine).index
+        return _read(folder, lambda engine: applied_of(engine).index) or 0
     except DamageError:
         return 0
 
 
-@contextmanager
-def _opened(folder: Path) -> Iterator[Engine | None]:
-    """An engine, to be looked at; None: it cannot be opened."""
+def _read(folder: Path, read: Callable[[Engine], T]) -> T | None:
+    """Read from the engine in a folder; None: it cannot be opened."""
     if not folder.exists():
-        yield None
-        return
+        return None
     try:
         engine = RocksEngine(folder, SharedMemory(_MEMORY, _MEMORY), damaged=True)
     except StorageError:
-        yield None
-        return
-    try:
-        yield engine
-    finally:
-        engine.close()
+        return None
+    with closing(engine):
+        return read(engine)

@@ -62,7 +62,7 @@ def test_a_renewed_engine_has_the_folder_and_the_old_one_is_still_read(tmp_path:
     renewed.flush()
     renewed.compact(b"", b"\xff")
     assert rows(old) == OLD
-    files.discard(old)
+    old.close()
     del old  # RocksDB now removes every file that it does not know, if it can
     renewed.close()
     log.close()
@@ -82,7 +82,7 @@ def test_a_repaired_engine_goes_on_in_the_folder_data(tmp_path: Path) -> None:
     files.replace(staged, engine)
     assert rows(engine) == OLD
     engine.exchange(staged)
-    files.discard(staged)
+    staged.close()
     put(engine, [(b"k9", b"later")], 2)
     engine.flush()
     assert folders(directory) == ["data"]

@@ -9,10 +9,9 @@ from typing import Any, TypeVar
 import pytest
 
 from shardforge.ids import NodeId, ShardId
-from shardforge.shard.counters import SnapshotCounters
-from shardforge.shard.snapshot.fetch import Fetch
-from shardforge.shard.snapshot.rate_limit import Pace
-from shardforge.shard.snapshot.transfer import decode_pull, pack_piece
+from shardforge.rpc.calls import unpack
+from shardforge.shard.snapshot.fetch import Fetch, Pace
+from shardforge.shard.snapshot.transfer import Pull, SnapshotCounters, pack_piece
 from shardforge.storage.memory import MemoryEngine
 
 T = TypeVar("T")
@@ -49,7 +48,7 @@ class Still:
         await asyncio.sleep(0)
 
     async def call(self, node: NodeId, method: str, body: bytes, timeout: float) -> bytes:
-        number = int(decode_pull(body).after or b"0") + 1
+        number = int(unpack(body, Pull).after or b"0") + 1
         answer = pack_piece([(b"%d" % number, bytes(1000))], last=number == PIECES)
         self.sent += len(answer)
         return answer

@@ -9,10 +9,10 @@ import pytest
 from shardforge.adapters.clock import SystemClock
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
-from shardforge.shard.counters import SnapshotCounters
+from shardforge.rpc.calls import unpack
 from shardforge.shard.snapshot import fetch
-from shardforge.shard.snapshot.rate_limit import Pace
-from shardforge.shard.snapshot.transfer import IDLE_SECONDS, PULLED_SECONDS, Pins, decode_pull, unpack_piece
+from shardforge.shard.snapshot.fetch import Pace
+from shardforge.shard.snapshot.transfer import IDLE_SECONDS, PULLED_SECONDS, Pins, Pull, SnapshotCounters, unpack_piece
 from shardforge.storage.memory import MemoryEngine
 from tests.inline import Inline
 
@@ -49,7 +49,7 @@ class Wire:
         self._calls = 0
 
     async def call(self, node: NodeId, _method: str, body: bytes, _seconds: float) -> bytes:
-        pull = decode_pull(body)
+        pull = unpack(body, Pull)
         piece, _ = await self._pins.piece(pull.pin, pull.after, node, 0.0)
         self._calls += 1
         return piece if self._calls % 2 == 0 else piece.replace(b"value", b"vague")

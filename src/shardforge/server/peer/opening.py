@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from shardforge.config import split_address
 from shardforge.errors import DatabaseError, NetworkError
+from shardforge.scheduler.waiting import Signal
 from shardforge.server.peer import codec, frames
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.frames import Frame
@@ -61,7 +62,7 @@ class Handshake(asyncio.Protocol):
         self.transport: asyncio.Transport
         self._opened = opened
         self._unread = bytearray()
-        self._waiter: asyncio.Future[None] | None = None
+        self._changed = Signal()
         self._paused = False
         self._lost = False
         self._reason = ""
@@ -79,25 +80,20 @@ class Handshake(asyncio.Protocol):
         if len(self._unread) > UNREAD_BYTES_MAX:
             self._paused = True
             self.transport.pause_reading()
-        self._wake()
+        self._changed.send()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Nothing more will come."""
         self._lost = True
         self._reason = f": {exc}" if exc is not None else ""
-        self._wake()
-
-    def _wake(self) -> None:
-        if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
+        self._changed.send()
 
     async def exactly(self, count: int) -> bytes:
         """The next `count` bytes. Raises NetworkError 08006 when the connection ends before."""
         while len(self._unread) < count:
             if self._lost:
                 raise self._closed()
-            self._waiter = asyncio.get_running_loop().create_future()
-            await self._waiter
+            await self._changed.wait()
         data = bytes(self._unread[:count])
         del self._unread[:count]
         return data

@@ -11,21 +11,19 @@ part of it can still be read is of use.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from shardforge.errors import StorageError
 from shardforge.shard.command import applied_of
-from shardforge.shard.snapshot.transfer import pack_piece, unpack_piece
+from shardforge.shard.snapshot.transfer import END, START, packed_pieces, unpack_piece
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.files import Files
 
 NAME: Final = "catalog.copy"
-START: Final = b"\x00"
-END: Final = b"\xff"
-"""Every key of an engine is between these."""
 _PIECE_BYTES: Final = 16 << 10
 """One damaged byte costs at most this many bytes."""
 _MAGIC: Final = b"SFC\x01"
@@ -48,39 +46,18 @@ def write_copy(files: Files, folder: Path, engine: Engine) -> None:
     """Put a copy of the engine's present state in the old one's place, durably. Blocks. Raises OSError."""
     draft = folder / f"{NAME}.draft"
     draft.unlink(missing_ok=True)
-    state = engine.snapshot()
-    try:
+    with closing(engine.snapshot()) as state:
+        head, at = (_INDEX_KEY, applied_of(state).index.to_bytes(8)), 0
         descriptor = files.open(draft, create=True)
         try:
-            at = 0
-            for piece in _pieces(applied_of(state).index, state.scan(START, END)):
-                files.write(descriptor, piece, at)
-                at += len(piece)
+            for piece, _ in packed_pieces(state.scan(START, END), _PIECE_BYTES, [head]):
+                files.write(descriptor, _MAGIC + len(piece).to_bytes(4) + piece, at)
+                at += _FRAME + len(piece)
             files.sync(descriptor)
         finally:
             files.close(descriptor)
-    finally:
-        state.close()
     files.rename(draft, folder / NAME)
     files.sync_folder(folder)
-
-
-def _pieces(index: int, pairs: Iterable[Pair]) -> Iterator[bytes]:
-    mark = _INDEX_KEY, index.to_bytes(8)
-    body: list[Pair] = [mark]
-    size = 0
-    for pair in pairs:
-        body.append(pair)
-        size += len(pair[0]) + len(pair[1])
-        if size >= _PIECE_BYTES:
-            yield _framed(body, last=False)
-            body, size = [mark], 0
-    yield _framed(body, last=True)
-
-
-def _framed(body: list[Pair], *, last: bool) -> bytes:
-    piece = pack_piece(body, last=last)
-    return _MAGIC + len(piece).to_bytes(4) + piece
 
 
 def read_copy(files: Files, folder: Path) -> CatalogCopy | None:

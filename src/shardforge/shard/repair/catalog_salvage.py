@@ -18,7 +18,8 @@ from shardforge.shard.description import put_description
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.ledger import Ledger, put_ledger
 from shardforge.shard.log import ShardLog
-from shardforge.shard.repair.catalog_copy import END, START, CatalogCopy, read_copy
+from shardforge.shard.repair.catalog_copy import CatalogCopy, read_copy
+from shardforge.shard.snapshot.transfer import END, START
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
@@ -57,7 +58,14 @@ def rebuild_catalog(
     engine = make_engine(path, False)
     try:
         lost = _fill(engine, old, lacks_files, copy)
-        _put_applied(engine, shard, node, copy, log, wall_us, said)
+        known = applied_of(engine)  # the engine must say from which entry on the log is to be applied
+        if copy is not None and known.index != copy.entry:
+            term = None if log is None else log.term(copy.entry)
+            engine.write([mvcc.put_applied(encode_applied(Applied(copy.entry, term or known.term)))])
+        elif copy is None and not known.index:
+            if log is None:
+                raise DamageError(said, hint=NO_CATALOG)
+            put_own_records(engine, shard, node, log, wall_us)
     except BaseException:
         engine.close()
         raise
@@ -88,27 +96,6 @@ def _take(engine: Engine, old: Engine, start: bytes, end: bytes) -> bool:
         engine.write(pairs)
         lost = lost or gap is not None
     return lost
-
-
-def _put_applied(
-    engine: Engine,
-    shard: ShardDescriptor,
-    node: NodeId,
-    copy: CatalogCopy | None,
-    log: ShardLog | None,
-    wall_us: int,
-    said: str,
-) -> None:
-    """See to it that the engine says from which entry on the log is to be applied."""
-    known = applied_of(engine)
-    if copy is not None:
-        if known.index != copy.entry:
-            term = None if log is None else log.term(copy.entry)
-            engine.write([mvcc.put_applied(encode_applied(Applied(copy.entry, term or known.term)))])
-    elif not known.index:
-        if log is None:
-            raise DamageError(said, hint=NO_CATALOG)
-        put_own_records(engine, shard, node, log, wall_us)
 
 
 def put_own_records(engine: Engine, shard: ShardDescriptor, node: NodeId, log: ShardLog, wall_us: int) -> None:

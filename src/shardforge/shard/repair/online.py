@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind
-from shardforge.scheduler.waiting import finished
+from shardforge.scheduler.waiting import finished, settle
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.command import Applied, Command, applied_of, decode, is_split, may_ingest
 from shardforge.shard.consensus import LogReader, encode_membership, found
@@ -137,7 +137,7 @@ class Repair:
                 _log.info("shard %d: its data are still damaged: %s", replica.id, error)
                 await self._with.clock.sleep(AGAIN_SECONDS)
             else:
-                await blocking.run(partial(replica.files.discard, damaged))
+                await blocking.run(damaged.close)  # readers go on with the files that they have open, or ask again
         self._task = None
 
     async def _fetched(self) -> Engine:
@@ -165,7 +165,7 @@ class Repair:
     async def _applied(self, index: int) -> None:
         """Return when an entry is applied here."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        if self._replica.when_applied(index, lambda: None if waiter.done() else waiter.set_result(None)):
+        if self._replica.when_applied(index, partial(settle, waiter, None)):
             await waiter
 
     async def _take_engine(self, staged: Engine) -> None:
@@ -186,8 +186,7 @@ class Repair:
             return
         replica.engine.exchange(staged)
         self._finish(damage)
-        if not taken.done():
-            taken.set_result(staged)
+        settle(taken, staged)
 
     def _finish(self, damage: DamageError) -> None:
         self._since = None
@@ -223,7 +222,7 @@ class Repair:
         replica.engine.exchange(staged)
         replica.skip(entries)
         self._finish(damage)
-        await blocking.run(partial(replica.files.discard, staged))
+        await blocking.run(staged.close)
 
     async def give_way(self, install: Callable[[], Awaitable[None]]) -> None:
         """Let the pump install a snapshot. That repairs damaged data, and skips the entries that `_fetch` waits for."""
@@ -278,7 +277,7 @@ class Repair:
             await blocking.run(fresh.close)
             raise
         replica.engine.exchange(fresh)
-        await blocking.run(partial(replica.files.discard, fresh))
+        await blocking.run(fresh.close)
         why = "a flush found no room" if replica.engine.damage is None else "a compaction met damage"
         _log.info("shard %d: %s; its engine was opened again", replica.id, why)
 

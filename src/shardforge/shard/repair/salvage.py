@@ -2,7 +2,7 @@
 
     damaged           what is done                                                              what is lost
     RocksDB's files   if the log has all entries from the first on, they are applied again      nothing
-    the catalog's     otherwise they are rebuilt from their copy, see `repair.catalog_salvage`         nothing
+    the catalog's     otherwise they are rebuilt from their copy, see `repair.catalog_salvage`  nothing
     its MANIFEST      otherwise another one is made from the data files that are whole          what nobody can tell
     a data file       otherwise the others are read, and what asks for that one fails           its rows
     the log           entries that cannot be read become entries without effect                 their commits
@@ -22,11 +22,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from shardforge.ids import META_SHARD, NodeId, Timestamp
-from shardforge.raft.messages import EntryKind
 from shardforge.shard.command import (
     WINDOW_ANCHOR,
     Applied,
-    Assemble,
     Command,
     Commit,
     CommitRecord,
@@ -34,7 +32,6 @@ from shardforge.shard.command import (
     KeyValue,
     Piece,
     Prepare,
-    Run,
     Window,
     applied_of,
     decode,
@@ -46,9 +43,9 @@ from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.ledger import ledger_of
 from shardforge.shard.log import Entry, ShardLog
 from shardforge.shard.oracle.timeline_records import timeline_in
-from shardforge.shard.repair.catalog_copy import END, START
 from shardforge.shard.repair.catalog_salvage import MakeEngine, put_own_records, rebuild_catalog
-from shardforge.shard.repair.survivor import go_on_alone
+from shardforge.shard.repair.survivor import NORMAL, commands_in, go_on_alone
+from shardforge.shard.snapshot.transfer import END, START
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Outline
@@ -64,7 +61,6 @@ WRITES_KEPT: Final = 1000
 """This many writes of lost commits are remembered, for operators."""
 AHEAD_US: Final = 60_000_000
 """The catalog's log also bounds the timestamps that were given: none was further ahead of the timeline."""
-_NORMAL: Final = bytes((EntryKind.NORMAL,))
 
 
 class SalvagedReplica(NamedTuple):
@@ -233,13 +229,11 @@ def _damaged_engine(
 def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
     """Whether the engine says what it has applied, and for whom."""
     try:
-        (
-            applied_of(engine),
-            membership_of(engine),
-            described(engine, shard),
-            mvcc.gc_threshold(engine),
-            ledger_of(engine),
-        )
+        applied_of(engine)
+        membership_of(engine)
+        described(engine, shard)
+        mvcc.gc_threshold(engine)
+        ledger_of(engine)
     except DamageError:
         return False
     return True
@@ -254,7 +248,7 @@ def _salvage_log(folder: Path, engine: Engine, applied: Applied) -> tuple[str, l
     for index in range(applied.index + 1, remains.last + 1):
         term, data = remains.entries.get(index, (term, b""))
         missing += not data
-        entries.append((index, term, data or _NORMAL))
+        entries.append((index, term, data or NORMAL))
     torn = drop_torn_files(engine, entries) if missing else 0
     hard = remains.hard
     rewrite_log(files, folder, (applied.index, applied.term), hard._replace(term=max(hard.term, term)), entries)
@@ -272,7 +266,7 @@ def drop_torn_files(engine: Engine, entries: list[Entry]) -> int:
     pieces: set[tuple[bytes, int]] = set()
     torn = 0
     for at, (index, term, data) in enumerate(entries):
-        if data[:1] != _NORMAL or data == _NORMAL:
+        if data[:1] != NORMAL or data == NORMAL:
             continue
         commands, whole = decode(data[1:]), []
         for command in commands:
@@ -286,7 +280,7 @@ def drop_torn_files(engine: Engine, entries: list[Entry]) -> int:
             else:
                 whole.append(command)
         if len(whole) < len(commands):
-            entries[at] = index, term, _NORMAL + encode(whole)
+            entries[at] = index, term, NORMAL + encode(whole)
     return torn
 
 
@@ -294,12 +288,9 @@ def _writes_in(payload: bytes, after: int) -> Iterator[KeyValue]:
     """The writes of a damaged entry. They are shown to operators, and never applied."""
     try:
         index, _, data = unpack_entry(payload)
-        commands = decode(data[1:]) if index > after and data[:1] == _NORMAL else []
+        commands = list(commands_in(data)) if index > after else []
     except (msgspec.MsgspecError, ValueError, OverflowError, struct.error):
         return
     for command in commands:
-        for one in command.commands if isinstance(command, Run) else (command,):
-            if isinstance(one, Commit | CommitRecord | Prepare):
-                yield from one.writes
-            elif isinstance(one, Assemble):
-                yield from one.command.writes
+        if isinstance(command, Commit | CommitRecord | Prepare):
+            yield from command.writes

@@ -6,7 +6,7 @@ changes in the log that are not applied yet would bring the lost members back, s
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from shardforge.ids import NodeId, Timestamp
@@ -25,13 +25,13 @@ from shardforge.shard.command import (
     encode,
 )
 from shardforge.shard.consensus import encode_membership, membership_of
-from shardforge.shard.log import Entry, ShardLog
+from shardforge.shard.log import ShardLog
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 
 LOOKED_AT: Final = 10_000
 """This many of the last entries are searched for a commit."""
-_NORMAL: Final = bytes((EntryKind.NORMAL,))
+NORMAL: Final = bytes((EntryKind.NORMAL,))
 
 
 class Extent(NamedTuple):
@@ -66,19 +66,16 @@ def _newest(log: ShardLog) -> Timestamp:
     found = Timestamp(0)
     for start in range(first, log.last_index + 1, 1000):
         for _, _, data in log.read(start, min(start + 1000, log.last_index + 1)):
-            if data[:1] == _NORMAL and len(data) > 1:
-                found = max(found, *_timestamps(decode(data[1:])), Timestamp(0))
+            commits = (one for one in commands_in(data) if isinstance(one, Commit | CommitRecord | Resolve | Link))
+            found = max([found, *(one.timestamp for one in commits)])
     return found
 
 
-def _timestamps(commands: Iterable[Command]) -> Iterator[Timestamp]:
-    for command in commands:
-        if isinstance(command, Run):
-            yield from _timestamps(command.commands)
-        elif isinstance(command, Assemble):
-            yield from _timestamps((command.command,))
-        elif isinstance(command, Commit | CommitRecord | Resolve | Link):
-            yield command.timestamp
+def commands_in(data: bytes) -> Iterator[Command]:
+    """The commands in a stored entry's data. One that only wraps others gives way to those."""
+    for command in decode(data[1:]) if data[:1] == NORMAL and data != NORMAL else ():
+        for one in command.commands if isinstance(command, Run) else (command,):
+            yield one.command if isinstance(one, Assemble) else one
 
 
 def go_on_alone(engine: Engine, log: ShardLog, node: NodeId, then: Sequence[Command] = ()) -> None:
@@ -88,18 +85,13 @@ def go_on_alone(engine: Engine, log: ShardLog, node: NodeId, then: Sequence[Comm
     """
     applied = applied_of(engine)
     entries = log.read(applied.index + 1, log.last_index + 1) if log.last_index > applied.index else []
-    changed = next((at for at, entry in enumerate(entries) if entry[2][:1] != _NORMAL), None)
+    changed = next((at for at, entry in enumerate(entries) if entry[2][:1] != NORMAL), None)
     if changed is not None:
-        log.append([_without_effect(entry) for entry in entries[changed:]])
+        log.append([(index, term, data if data[:1] == NORMAL else NORMAL) for index, term, data in entries[changed:]])
     hard = log.hard_state
     log.set_hard_state(hard.term + 1, 0, hard.commit)
     if then:
-        log.append([(log.last_index + 1, hard.term + 1, _NORMAL + encode(then))])
+        log.append([(log.last_index + 1, hard.term + 1, NORMAL + encode(then))])
     log.sync()
     engine.write([mvcc.put_membership(encode_membership(ConfState(voters=(node,))))])
     engine.flush()
-
-
-def _without_effect(entry: Entry) -> Entry:
-    index, term, data = entry
-    return entry if data[:1] == _NORMAL else (index, term, _NORMAL)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
-from shardforge.shard.counters import SnapshotCounters
-from shardforge.shard.snapshot.rate_limit import Pace
-from shardforge.shard.snapshot.transfer import METHOD, PRESENT, Pull, encode_pull, unpack_piece
+from shardforge.rpc.calls import pack
+from shardforge.shard.snapshot.transfer import METHOD, PRESENT, Pull, SnapshotCounters, unpack_piece
 from shardforge.storage.engine import Engine
 
 TIMEOUT_SECONDS = 5.0
@@ -18,18 +18,30 @@ ATTEMPTS = 4
 PAUSE_SECONDS = 0.25
 
 
+class Pace:
+    """Bytes a second on average for all who share it, so that copies leave room for clients. Times are monotonic."""
+
+    def __init__(self, bytes_per_second: float) -> None:
+        self._rate = bytes_per_second
+        self._free = 0.0
+        """When what was taken so far is paid for."""
+
+    def wait(self, now: float) -> float:
+        """The seconds that the next piece has to wait."""
+        return max(0.0, self._free - now)
+
+    def took(self, size: int, now: float) -> None:
+        """Count bytes that were taken. What was not used before is not saved up."""
+        self._free = max(self._free, now) + size / self._rate
+
+
 class Fetch:
     """Pulls snapshots for the replicas of one node."""
 
     def __init__(
-        self,
-        network: Network,
-        blocking: Blocking,
-        clock: Clock,
-        counters: SnapshotCounters,
-        pace: Pace,
+        self, network: Network, blocking: Blocking, clock: Clock, counters: SnapshotCounters, pace: Pace
     ) -> None:
-        """`pace`: of all of them together."""
+        """All its snapshots share the `pace`."""
         self._pace = pace
         self._counters = counters
         self._network = network
@@ -39,8 +51,13 @@ class Fetch:
     async def pull(self, node: NodeId, shard: ShardId, pin: int, staged: Engine) -> None:
         """Fill `staged` with the state that `node` keeps as `pin`. Raises DatabaseError when it could not be had."""
         self._counters.receiving += 1
+        after, last = b"", False
         try:
-            await self._pull(node, shard, pin, staged)
+            while not last:
+                pairs, last = await self._piece(node, Pull(shard, pin, after))
+                if pairs:
+                    after = pairs[-1][0]
+                    await self._blocking.run(partial(staged.write, pairs))
         finally:
             self._counters.receiving -= 1
         self._counters.received += 1
@@ -58,16 +75,8 @@ class Fetch:
                 return
         raise refusal
 
-    async def _pull(self, node: NodeId, shard: ShardId, pin: int, staged: Engine) -> None:
-        after, last = b"", False
-        while not last:
-            pairs, last = await self._piece(node, Pull(shard, pin, after))
-            if pairs:
-                after = pairs[-1][0]
-                await self._blocking.run(lambda batch=pairs: staged.write(batch))  # type: ignore[misc]
-
     async def _piece(self, node: NodeId, pull: Pull) -> tuple[list[tuple[bytes, bytes]], bool]:
-        body = encode_pull(pull)
+        body = pack(pull)
         for attempt in range(ATTEMPTS):
             await self._clock.sleep(self._pace.wait(self._now()))
             try:

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Network
-from shardforge.shard.counters import SnapshotCounters
+from shardforge.rpc.calls import unpack
 from shardforge.shard.replica import Replica
-from shardforge.shard.snapshot.transfer import METHOD, PRESENT, decode_pull
+from shardforge.shard.snapshot.transfer import METHOD, PRESENT, Pull, SnapshotCounters
 
 
 class States:
@@ -28,7 +28,7 @@ class States:
         return replica
 
     async def _on_pull(self, sender: NodeId, body: bytes) -> bytes:
-        pull = decode_pull(body)
+        pull = unpack(body, Pull)
         piece, last = await self._found(pull.shard).snapshot_piece(pull.pin, pull.after, sender)
         self._counters.sent_bytes += len(piece)
         self._counters.sent += last

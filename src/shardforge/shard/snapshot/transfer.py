@@ -13,13 +13,14 @@ have it is asked where it stands: its announcement, or its answer, may be lost.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import count
 
 import google_crc32c
 import msgspec
 
-from shardforge.errors import NetworkError, StorageError
+from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.storage.engine import Engine, Pair, Snapshot
@@ -34,8 +35,8 @@ IDLE_SECONDS = 10.0
 """How long a pinned state that nobody pulls is kept."""
 PULLED_SECONDS = 2.0
 """How long a state is kept that was pulled to its end: its receiver is about to say that it has it."""
-
-_START, _END = b"\x00", b"\xff"
+START, END = b"\x00", b"\xff"
+"""Every key of an engine is between these."""
 
 
 class Pull(msgspec.Struct, frozen=True, array_like=True):
@@ -54,52 +55,55 @@ class Piece(msgspec.Struct, frozen=True, array_like=True):
     last: bool
 
 
-_encoder = msgspec.msgpack.Encoder()
-_pull_decoder = msgspec.msgpack.Decoder(Pull)
-_piece_decoder = msgspec.msgpack.Decoder(Piece)
-_pairs_decoder = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
+@dataclass(slots=True)
+class SnapshotCounters:
+    """Snapshots since the node started. One is sent when its last piece is, and received when that is written."""
+
+    received: int = 0
+    received_bytes: int = 0
+    receiving: int = 0
+    """How many are on their way here now."""
+    sent: int = 0
+    sent_bytes: int = 0
 
 
-def encode_pull(pull: Pull) -> bytes:
-    """A pull as a call's body."""
-    return _encoder.encode(pull)
-
-
-def decode_pull(body: bytes) -> Pull:
-    """A call's body as a pull. Raises NetworkError 08P01."""
-    try:
-        return _pull_decoder.decode(body)
-    except msgspec.MsgspecError as error:
-        raise NetworkError(f"a request for a snapshot cannot be read: {error}") from error
+def packed_pieces(pairs: Iterable[Pair], piece_bytes: int, head: Sequence[Pair] = ()) -> Iterator[tuple[bytes, bool]]:
+    """Pairs as pieces of about so many bytes that each begin with `head`, and whether each is the last."""
+    body, size = list(head), 0
+    for pair in pairs:
+        body.append(pair)
+        size += len(pair[0]) + len(pair[1])
+        if size >= piece_bytes:
+            yield pack_piece(body, last=False), False
+            body, size = list(head), 0
+    yield pack_piece(body, last=True), True
 
 
 def pack_piece(pairs: Sequence[Pair], *, last: bool) -> bytes:
     """Pairs as a call's answer."""
-    body = _encoder.encode(pairs)
-    return _encoder.encode(Piece(body, google_crc32c.value(body), last))
+    body = msgspec.msgpack.encode(pairs)
+    return msgspec.msgpack.encode(Piece(body, google_crc32c.value(body), last))
 
 
 def unpack_piece(answer: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
     """The pairs of an answer, and whether they are the last. Raises StorageError XX001 when they were damaged."""
     try:
-        piece = _piece_decoder.decode(answer)
+        piece = msgspec.msgpack.decode(answer, type=Piece)
         if google_crc32c.value(piece.body) != piece.crc:
             raise StorageError("a piece of a snapshot arrived damaged: wrong checksum", "XX001")
-        return _pairs_decoder.decode(piece.body), piece.last
+        return msgspec.msgpack.decode(piece.body, type=list[tuple[bytes, bytes]]), piece.last
     except msgspec.MsgspecError as error:
         raise StorageError(f"a piece of a snapshot arrived damaged: {error}", "XX001") from error
 
 
+@dataclass(slots=True)
 class _Pinned:
-    __slots__ = ("busy", "node", "pulled", "state", "used_at")
-
-    def __init__(self, state: Snapshot, now: float) -> None:
-        self.state = state
-        self.busy = False
-        self.node: NodeId | None = None
-        """The node that pulls the state; None before the first piece."""
-        self.pulled = False
-        self.used_at = now
+    state: Snapshot
+    used_at: float
+    busy: bool = False
+    pulled: bool = False
+    node: NodeId | None = None
+    """The node that pulls the state; None before the first piece."""
 
     def forgotten(self, now: float) -> bool:
         """Whether it is not pulled any more."""
@@ -162,11 +166,4 @@ class Pins:
 
 
 def _read_piece(state: Snapshot, after: bytes, piece_bytes: int) -> tuple[bytes, bool]:
-    pairs: list[Pair] = []
-    size = 0
-    for pair in state.scan(after + b"\x00" if after else _START, _END):
-        pairs.append(pair)
-        size += len(pair[0]) + len(pair[1])
-        if size >= piece_bytes:
-            return pack_piece(pairs, last=False), False
-    return pack_piece(pairs, last=True), True
+    return next(packed_pieces(state.scan(after + b"\x00", END), piece_bytes))
