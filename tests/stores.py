@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable
 
 from shardforge.config import Config
-from shardforge.errors import unsupported
+from shardforge.errors import ConsensusError, unsupported
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.descriptor import ShardDescriptor
@@ -54,8 +54,9 @@ async def _alone(host: Host, config: Config, clock: Clock, blocking: Blocking) -
     services = ShardServices(host, NoPeers(), lambda: (), clock, blocking, retention_us, _no_filters)
     host.start()
     services.start()
-    await host.serving()
-    while host.replaying:
+    while waiting := [replica for replica in host.replicas if not replica.led_term]:
+        if waiting[0].failure is not None:
+            raise ConsensusError(f"shard {waiting[0].id} has stopped: {waiting[0].failure}")
         await host.heard()
     snapshots = Snapshots()
     store = LoneStore(services, await join(services, snapshots), snapshots, config)

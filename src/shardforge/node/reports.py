@@ -141,7 +141,7 @@ def report_of(services: ShardServices, meter: Meter, address: str, version: str,
             replica.changing_members,
             meter.shards.get(replica.id),
             replica.id in led and led[replica.id].occupied,
-            replica.tidying,
+            replica.compactions.busy,
         )
         for replica in host.replicas
     ]

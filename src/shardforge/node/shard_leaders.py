@@ -159,7 +159,7 @@ class ShardLeaders:
         for key, weight in weights or ():
             survey.add(mvcc.key_of(key), weight)
         if weights is not None and survey.total < size * (1 - DEAD_SHARE):
-            replica.tidy([(b"", b"\xff")])
+            replica.compactions.want([(b"", b"\xff")])
         return Balance(survey.total, choose(survey.candidates, survey.total, span.start, span.end) or b"")
 
     async def _survey_pairs(self, replica: Replica, survey: Survey) -> None:

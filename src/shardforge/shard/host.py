@@ -6,7 +6,6 @@ frame a peer (`peers`), and pieces of snapshots are served for all of them. It d
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import random
 from collections.abc import Callable, Iterable, Sequence
@@ -16,6 +15,7 @@ from functools import partial
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
+from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.consensus import FIRST
 from shardforge.shard.descriptor import ShardDescriptor, tiles
 from shardforge.shard.detours import Detours
@@ -89,17 +89,16 @@ class Host:
         self._files_of = files_of
         self._on_failure = on_failure
         self._blocking = blocking
-        self._reopening = Reopener(clock, self._reopen, self._give_up)
+        self._tasks = Tasks()
+        self._reopening = Reopener(clock, self._tasks, self._reopen, self._give_up)
         self._clock = clock
         self._replicas: dict[ShardId, Replica] = {}
         self._listeners: list[Callable[[Replica], None]] = []
         self._split_listeners: list[Callable[[Replica, Replica], None]] = []
         self._merge_listeners: list[Callable[[Replica], None]] = []
-        self._waiters: list[asyncio.Future[None]] = []
-        self._ticker: asyncio.Task[None] | None = None
+        self._heard = Signal()
         self.scrub = Scrub(lambda: self.replicas, clock, blocking, randomness, options.scrub_rate)
-        self._scrubbing: asyncio.Task[None] | None = None
-        self._closing = False
+        self._started = self._closing = False
         self._dropping: set[Replica] = set()
         """The replicas that `drop` is closing."""
         self._resigned_at = float("-inf")
@@ -129,7 +128,7 @@ class Host:
         )
         network.on_frame(self._on_frame)
         network.on_lost(self._on_lost)
-        self._states = States(network, self.find, self.snapshots)
+        States(network, self.find, self.snapshots)
 
     # ---- which replicas --------------------------------------------------------------------------
 
@@ -200,7 +199,7 @@ class Host:
             raise ConsensusError("the node is stopping", "57P03")
         shards = list(shards)
         self.open(shards)
-        if self._ticker is None:
+        if not self._started:
             return  # a node that has just joined may be given some before `start`, which starts them all
         for descriptor in shards:
             if descriptor.id not in self.lost:
@@ -333,8 +332,8 @@ class Host:
             parent.cache.share_with(child.cache)
             child.start(inherits_us)
             low, high = parent.descriptor.span, shard.span
-            parent.tidy(mvcc.everything_of(high.start, high.end))
-            child.tidy(mvcc.everything_of(low.start, low.end))
+            parent.compactions.want(mvcc.everything_of(high.start, high.end))
+            child.compactions.want(mvcc.everything_of(low.start, low.end))
         for listener in list(self._split_listeners):
             listener(parent, child)
         self._changed(child)
@@ -350,19 +349,11 @@ class Host:
     def _changed(self, replica: Replica) -> None:
         for listener in list(self._listeners):
             listener(replica)
-        self._wake_waiters()
+        self._heard.send()
 
     async def heard(self) -> None:
         """Return when something came from another node, or changed here."""
-        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.append(waiter)
-        await waiter
-
-    def _wake_waiters(self) -> None:
-        waiters, self._waiters = self._waiters, []
-        for waiter in waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+        await self._heard.wait()
 
     @property
     def replaying(self) -> bool:
@@ -387,13 +378,9 @@ class Host:
         """Begin to work: replay every log, vote, lead or follow."""
         for replica in self.replicas:
             replica.start()
-        self._ticker = asyncio.create_task(self._tick(), name="ticks")
-        self._scrubbing = asyncio.create_task(self.scrub.run(), name="scrub")
-
-    async def serving(self) -> None:
-        """Return when every replica serves as leader."""
-        for replica in self.replicas:
-            await replica.serving()
+        self._started = True
+        _ = self._tasks.spawn(self._tick())
+        _ = self._tasks.spawn(self.scrub.run())
 
     async def _tick(self) -> None:
         """Tick all groups, several ticks at a time where that is enough.
@@ -490,8 +477,7 @@ class Host:
                 except Exception as error:
                     log.exception("shard %d: a message of node %d", shard, sender)
                     replica.fail(error)  # it alone: the others go on, and so does the connection
-        if self._waiters:
-            self._wake_waiters()
+        self._heard.send()
 
     def resign_where_damaged(self) -> None:
         """Let other voters lead the shards whose files are damaged here."""
@@ -502,20 +488,14 @@ class Host:
     async def close(self) -> None:
         """Finish what is under way and close everything."""
         self._closing = True
-        for task in (self._ticker, self._scrubbing):
-            if task is not None:
-                task.cancel()
-        await self._reopening.tasks.stop()
+        await self._tasks.stop()
         for replica in (*self.replicas, *self._dropping):
             await replica.close()
 
     def kill(self) -> None:
         """Stop at once, as a crash would. For tests and simulation."""
         self._closing = True
-        for task in (self._ticker, self._scrubbing):
-            if task is not None:
-                task.cancel()
-        self._reopening.tasks.cancel()
+        self._tasks.cancel()
         for replica in self.replicas:
             replica.kill()
 

@@ -44,15 +44,9 @@ Opened: TypeAlias = tuple[Engine, ShardLog]
 
 
 class StateMachine:
-    """The state of one replica of a shard. It opens its files."""
+    """The state of one replica of a shard."""
 
-    def __init__(
-        self,
-        descriptor: ShardDescriptor,
-        files: ShardFiles,
-        context: ReplicaContext,
-        opened: Opened | None = None,
-    ) -> None:
+    def __init__(self, descriptor: ShardDescriptor, files: ShardFiles, context: ReplicaContext, opened: Opened) -> None:
         self.prepared: Prepared = nothing_prepared
         """The leader's knowledge of the intents here."""
         self.cache = NewestCache(context.cache_memory)
@@ -74,7 +68,7 @@ class StateMachine:
         self.room = Room(context.clock, context.blocking, context.disk)
         self._pins = Pins(context.blocking, context.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
-        self.engine, self._log = opened or files.open()
+        self.engine, self._log = opened
         self.descriptor = described(self.engine, descriptor)
         self.sealed = is_sealed(self.engine)
         """Whether nothing changes what it holds, until it is a part of another shard, or is not to be."""

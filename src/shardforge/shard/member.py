@@ -42,13 +42,7 @@ _VOTES = frozenset((MessageKind.VOTE, MessageKind.PRE_VOTE))
 class GroupMember(StateMachine, ABC):
     """One voter, or learner, of a shard's group."""
 
-    def __init__(
-        self,
-        descriptor: ShardDescriptor,
-        files: ShardFiles,
-        context: ReplicaContext,
-        opened: Opened | None = None,
-    ) -> None:
+    def __init__(self, descriptor: ShardDescriptor, files: ShardFiles, context: ReplicaContext, opened: Opened) -> None:
         super().__init__(descriptor, files, context, opened)
         self.failure: Exception | None = None
         self._record_due = False

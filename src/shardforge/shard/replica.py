@@ -27,7 +27,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind, Message
 from shardforge.raft.ready import Ready
-from shardforge.scheduler.waiting import finished
+from shardforge.scheduler.waiting import finished, settle
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
@@ -68,15 +68,9 @@ FOREVER_US = 1 << 62
 
 
 class Replica(GroupMember):
-    """One voter, or learner, of a shard's group. It opens its files; see `start`."""
+    """One voter, or learner, of a shard's group. It works from `start` on."""
 
-    def __init__(
-        self,
-        descriptor: ShardDescriptor,
-        files: ShardFiles,
-        context: ReplicaContext,
-        opened: Opened | None = None,
-    ) -> None:
+    def __init__(self, descriptor: ShardDescriptor, files: ShardFiles, context: ReplicaContext, opened: Opened) -> None:
         super().__init__(descriptor, files, context, opened)
         self.led_term = 0
         """The Raft term in which this replica serves as leader; 0 while it must not."""
@@ -86,7 +80,6 @@ class Replica(GroupMember):
         self._pump: asyncio.Task[None] | None = None
         self._closing = self._check_due = False
         self._end: asyncio.Task[None] | None = None
-        self._serving_waiters: list[asyncio.Future[None]] = []
         self._flushing = Flusher(self, self._log, context, lambda: not self.alone, self._wake_pump, self.fail)
         self.compactions = Compactor(self, context, self._flushing.failed, self._check_engine_soon)
         self.repair = Repair(self, self._log, self._reader, context, self._repaired)
@@ -101,6 +94,12 @@ class Replica(GroupMember):
         self._proposals.add(Proposal(command, done, stored))
         self._with.turns.note_command()
         self._wake_pump()
+
+    def ordered(self, command: Command) -> asyncio.Future[Outcome]:
+        """Propose a command, for somebody who awaits its outcome."""
+        outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        self.propose(command, partial(settle, outcome))
+        return outcome
 
     def defer(self, command: Command, done: Done) -> None:
         """Propose before whatever is proposed next, or in a moment: work that nobody waits for."""
@@ -153,20 +152,9 @@ class Replica(GroupMember):
             self._node.campaign()
         self._pump = asyncio.create_task(self._run(), name=f"shard-{self.id}")
 
-    async def serving(self) -> None:
-        """Return when the replica serves; raises 57P03 if it has stopped."""
-        while not self.led_term:
-            if self.failure is not None:
-                raise ConsensusError(f"shard {self.id} has stopped: {self.failure}")
-            waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._serving_waiters.append(waiter)
-            await waiter
-
     async def drain(self) -> None:
         """Return when everything proposed so far, deferred commands included, is applied, refused or lost."""
-        settled: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.propose(Collect(()), lambda _: None if settled.done() else settled.set_result(None))
-        await settled
+        await self.ordered(Collect(()))
 
     async def close(self) -> None:
         """Finish what is under way here, and release log and engine: once, whoever asks and whoever is cancelled."""
@@ -500,7 +488,6 @@ class Replica(GroupMember):
         if self._log.term(self.applied) != term:
             return
         self.led_term = term
-        self._call_serving_waiters()
         self._changed()
 
     def _end_serving(self) -> None:
@@ -509,26 +496,11 @@ class Replica(GroupMember):
         self._proposals.lose(queued=False)
         self._pins.close()
 
-    def _call_serving_waiters(self) -> None:
-        waiters, self._serving_waiters = self._serving_waiters, []
-        for waiter in waiters:
-            if not waiter.done():
-                waiter.set_result(None)
-
     # ---- the end of its service ------------------------------------------------------------------
 
     async def flush(self, *, shrink: bool = False) -> None:
         """Make the engine durable up to what is applied now, and cut the log behind that if it is long or to shrink."""
         await self._flushing.flush(shrink=shrink)
-
-    @property
-    def tidying(self) -> bool:
-        """Whether the engine holds more than it will soon."""
-        return self.compactions.busy
-
-    def tidy(self, spans: Sequence[tuple[bytes, bytes]]) -> None:
-        """Give back the space of what was removed from spans of the engine, in the background."""
-        self.compactions.want(spans)
 
     @property
     def damage(self) -> DamageError | None:
@@ -571,5 +543,4 @@ class Replica(GroupMember):
             self._defer_timer.cancel()
         self._tell_no_more()
         self._proposals.lose(queued=True)
-        self._call_serving_waiters()
         self._changed()

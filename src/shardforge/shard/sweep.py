@@ -7,13 +7,12 @@ stays for a while, as a *stepping stone* at which a scan can yield
 
 from __future__ import annotations
 
-import asyncio
 from hashlib import blake2b
 from typing import Final
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import each, run_preemptible
-from shardforge.shard.command import Collect, Outcome
+from shardforge.shard.command import Collect
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
@@ -41,8 +40,8 @@ async def sweep_step(
     Raises: StorageError.
     """
     keys, resume = await run_preemptible(_garbage, replica, start, horizon, pairs_max)
-    for at in range(0, len(keys), 2 * pairs_max):
-        await _ordered(replica, Collect(keys[at : at + 2 * pairs_max], horizon, deletions_since))
+    for at in range(0, len(keys), 2 * pairs_max):  # the next sweep finds again what a lost command names
+        await replica.ordered(Collect(keys[at : at + 2 * pairs_max], horizon, deletions_since))
     return len(keys), resume
 
 
@@ -55,10 +54,3 @@ def _garbage(replica: Replica, start: bytes, horizon: Timestamp, pairs_max: int)
     if len(keys) > 2 * pairs_max:  # one of several commands may be lost: a tombstone must not go before what it hides
         keys = [key for key in each(keys) if mvcc.is_row(key)]
     return mvcc.Garbage(keys, resume)
-
-
-async def _ordered(replica: Replica, command: Collect) -> None:
-    """Return when it is applied or lost. What a lost one names is found again by the next sweep."""
-    ended: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-    replica.propose(command, lambda outcome: None if ended.done() else ended.set_result(outcome))
-    await ended

@@ -37,6 +37,7 @@ class Reopener:
     def __init__(
         self,
         clock: Clock,
+        tasks: Tasks,
         reopen: Callable[[Replica], Awaitable[None]],
         give_up: Callable[[Replica, DamageError], None],
     ) -> None:
@@ -46,7 +47,7 @@ class Reopener:
         self._give_up = give_up
         self._attempts: dict[ShardId, list[float]] = {}
         """When each was opened again."""
-        self.tasks = Tasks()
+        self._tasks = tasks
 
     def consider(self, replica: Replica, error: Exception) -> None:
         """A replica has stopped: open it again in a while if that may help."""
@@ -72,7 +73,7 @@ class Reopener:
         else:
             pause = PAUSES[min(len(attempts), len(PAUSES) - 1)]
             attempts.append(now)
-        _ = self.tasks.spawn(self._run(replica, pause))
+        _ = self._tasks.spawn(self._run(replica, pause))
 
     async def _run(self, replica: Replica, pause: float) -> None:
         await self._clock.sleep(pause)
