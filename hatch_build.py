@@ -39,8 +39,8 @@ COMPILED: Final = {
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": "backend connection conversation extended flow frontend output row_writer rows statement_timer",
     "shard": (
-        "application client consensus flushing lease log machine member peers proposals reader replica router turns "
-        "weights"
+        "application client consensus flushing lease log machine member peers proposals reader replica replies router "
+        "turns weights"
     ),
     "shard.leader": (
         "commits endings garbage inbox leader local locking locks marks reads request_rate resolution service validation "

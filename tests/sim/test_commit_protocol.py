@@ -81,7 +81,9 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
         scenes.a_reader_comes_while_a_timestamp_is_on_its_way,
         patch.object(client, "UNDER_WAY_MAX", 1),
         mutated(
-            client.Oracle._fetch, "zip(waiters, numbers, strict=True)", "zip(waiters + self._waiting, 9 * numbers)"
+            client.Oracle._answered,
+            "self._take(news)",
+            "self._take(news); self._next and self._next.tell(9 * news.numbers)",
         ),
     ),
     "reads before the log is applied": (
@@ -113,7 +115,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "any term accepted": (
         scenes.a_commit_comes_again_to_a_later_tenure,
-        mutated(Inbox._on_call, "leader.tenure != tenure", "False"),
+        mutated(Inbox._begin, "leader.tenure != tenure", "False"),
     ),
     "checks before time": (
         scenes.a_row_that_was_read_changes_before_the_timestamp,
@@ -167,7 +169,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "late locks accepted": (
         scenes.a_grant_comes_after_the_next_reclaim,
-        mutated(Shard.retire, "settle(sent, MOVED)", "pass"),
+        mutated(Shard.retire, "remote.moved()", "pass"),
         mutated(RowLocks.take, " and not shard.retired", ""),
     ),
     # A lock has no number of its own: its transaction numbers the calls that take and return it.

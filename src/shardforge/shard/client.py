@@ -25,12 +25,15 @@ from shardforge.shard.leader.messages import (
     Call,
     Close,
     Location,
+    Moved,
     MovedError,
+    Working,
 )
 from shardforge.shard.reader import ShardReader
 from shardforge.shard.replica import Replica
+from shardforge.shard.replies import Awaited, Later, Reply
 from shardforge.shard.router import Router
-from shardforge.shard.wire import ANSWERS, METHOD, MOVED, WORKING, decode, encode
+from shardforge.shard.wire import ANSWERS, METHOD, decode, encode
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.local import LocalLeader
@@ -84,8 +87,6 @@ class Shard:
         self.listeners: list[Callable[[], None]] = []
         """Each is called when it is retired."""
         self._client = client
-        self._sent: dict[asyncio.Future[bytes], None] = {}
-        self._retirement = Signal()
         self._copy: ShardReader | None = None
         self._copied = 0
         """The replica on this node has every commit up to this timestamp."""
@@ -98,83 +99,43 @@ class Shard:
     def retire(self) -> None:
         """Another handle has taken the place of this one."""
         self.retired, self.local, self.leader, self._copy = True, None, None, None
-        self._retirement.send()
-        for sent in self._sent:
-            settle(sent, MOVED)
+        for remote in [remote for remote in self._client.unanswered.values() if remote.shard is self]:
+            remote.moved()
         for listener in self.listeners:
             listener()
 
     # ---- calls -----------------------------------------------------------------------------------
 
+    def call(self, call: Call[A], reply: Reply[A]) -> Awaited | None:
+        """Give `reply` what `ask` would return or raise. None: that has happened already."""
+        leader = self.leader
+        if leader is None:
+            return RemoteCall(self._client, self, call).begin().then(reply)
+        outcome = leader.leaders.begin(leader, call)
+        if isinstance(outcome, Later):
+            return outcome.then(reply)
+        reply(outcome)
+        return None
+
     async def ask(self, call: Call[A]) -> A:
         """The leader's answer. Raises its refusal, MovedError, and 57P03 when there is no leader for long."""
         leader = self.leader
         if leader is None:
-            return await self._by_message(call)
-        answer = leader.leaders.answer(leader, call)
+            return await RemoteCall(self._client, self, call).begin().wait()
+        answer = leader.leaders.answer(leader, call)  # what has to wait does so in the caller's coroutine
+        if isinstance(answer, Later):
+            return await answer.wait()
         return answer if isinstance(answer, Answer) else await answer
 
-    async def _by_message(self, call: Call[A]) -> A:
-        client = self._client
-        client.calls += 1
-        number, repeated, working = client.calls, False, False
-        heard, pause, seconds = client.now(), PAUSE_SECONDS_MIN, ANSWER_SECONDS
-        while not self.retired:
-            data = b""
-            if self.tenure:
-                sent = self._send(number, repeated, None if working else call, seconds)
-                try:
-                    data = await sent
-                except NetworkError as error:
-                    if error.sqlstate != "08006":
-                        raise
-                finally:
-                    del self._sent[sent]
-            working = data == WORKING
-            if working:
-                heard = client.now()
-            elif data == MOVED:
-                client.forget(self)
-            elif data:
-                return cast("A", decode(data, ANSWERS))
-            elif (
-                client.now() - max(heard, self.recovering_at) > UNREACHABLE_SECONDS or client.failure(self) is not None
-            ):
-                raise self._unreachable()
-            elif not self.retired:
-                client.search()
-                await self._retirement.wait(pause)
-                repeated, pause, seconds = True, min(2 * pause, PAUSE_SECONDS_MAX), 2 * ANSWER_SECONDS
-        raise MovedError
-
-    def _send(self, number: int, repeated: bool, call: Call[Answer] | None, seconds: float) -> asyncio.Future[bytes]:
-        body = encode((self.id, self.tenure, number, repeated, call))
-        sent = self._client.network.call(self.node, METHOD, body, seconds + len(body) / BYTES_A_SECOND)
-        self._sent[sent] = None
+    def send_once(self, call: Call[Answer]) -> asyncio.Future[Any]:
+        """Make a call for `Fetch`. `answer_in` has to follow."""
+        sent: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self.call(call, partial(settle, sent))
         return sent
 
-    def send_once(self, call: Call[Answer]) -> asyncio.Future[bytes]:
-        """Send a call that only reads to a leader in another process. `answer_in` has to follow."""
-        self._client.calls += 1
-        return self._send(self._client.calls, False, call, ANSWER_SECONDS)
-
-    def answer_in(self, sent: asyncio.Future[bytes]) -> Any:
+    def answer_in(self, sent: asyncio.Future[Any]) -> Any:
         """The answer that `send_once` has got. None: it takes `ask`, which also explains what went wrong."""
-        del self._sent[sent]
-        if sent.cancelled() or sent.exception() is not None or sent.result() in (MOVED, WORKING):
-            return None
-        try:
-            return decode(sent.result(), ANSWERS)
-        except NetworkError:
-            return None
-
-    def _unreachable(self) -> ConsensusError:
-        failure = self._client.failure(self)
-        name = f"shard {self.id}" if self.descriptor.epoch else "a shard"
-        return ConsensusError(
-            f"{name} cannot be reached at present" if failure is None else f"{name} has stopped: {failure}",
-            hint="Try again in a moment, or look at it with: shardforge cluster status",
-        )
+        return None if sent.cancelled() or isinstance(sent.result(), DatabaseError) else sent.result()
 
     # ---- reads of this node's replica ------------------------------------------------------------
 
@@ -241,6 +202,88 @@ class Shard:
         return replica if fits and replica.is_whole and replica.applied >= closed.index else None
 
 
+class RemoteCall(Later[A]):
+    """A call to another process. It is repeated until it is answered or its handle is retired.
+
+    Invariant: only the answer to the last copy counts. So the leader has seen that there are several (rule R5).
+    """
+
+    def __init__(self, client: ShardClient, shard: Shard, call: Call[A]) -> None:
+        super().__init__()
+        self.shard = shard
+        self._client = client
+        self._call = call
+        self._number = client.calls = client.calls + 1
+        self._losses = 0
+        self._heard = client.now()
+
+    def begin(self) -> Later[A]:
+        """Send the first copy."""
+        if self.shard.retired:
+            self.settle(MovedError())
+        else:
+            self._client.unanswered[self._number] = self
+            self._send(self._call)
+        return self
+
+    def _send(self, call: Call[A] | None) -> None:
+        shard, client = self.shard, self._client
+        if not shard.tenure:
+            self.take(None)
+        elif self._number in client.unanswered:
+            body = encode((shard.id, shard.tenure, self._number, self._losses > 0, call))
+            seconds = (2 if self._losses else 1) * ANSWER_SECONDS + len(body) / BYTES_A_SECOND
+            client.network.call(shard.node, METHOD, body, seconds).add_done_callback(self._returned)
+
+    def _returned(self, sent: asyncio.Future[bytes]) -> None:
+        outcome: Answer | DatabaseError | None = None
+        try:
+            if not sent.cancelled() and sent.result():
+                outcome = decode(sent.result(), ANSWERS)
+        except DatabaseError as error:
+            outcome = error
+        self.take(outcome)
+
+    def take(self, outcome: Answer | DatabaseError | None) -> None:
+        """Act on what has become of the last copy. None: it may be lost."""
+        client, kind = self._client, type(outcome)
+        if self._number not in client.unanswered:
+            return
+        if outcome is None or (kind is NetworkError and cast("NetworkError", outcome).sqlstate == "08006"):
+            self._repeat()
+        elif kind is Working:
+            self._heard = client.now()
+            self._send(None)
+        elif kind is Moved:
+            client.forget(self.shard)
+        else:
+            del client.unanswered[self._number]
+            self.settle(cast("A | DatabaseError", outcome))
+
+    def _repeat(self) -> None:
+        client, shard = self._client, self.shard
+        failure = client.failure(shard)
+        if failure is None and client.now() - max(self._heard, shard.recovering_at) <= UNREACHABLE_SECONDS:
+            client.search()
+            pause = min(PAUSE_SECONDS_MIN * (1 << min(self._losses, 8)), PAUSE_SECONDS_MAX)
+            self._losses += 1
+            asyncio.get_running_loop().call_later(pause, self._send, self._call)
+            return
+        name = f"shard {shard.id}" if shard.descriptor.epoch else "a shard"
+        problem = f"{name} cannot be reached at present" if failure is None else f"{name} has stopped: {failure}"
+        self.take(ConsensusError(problem, hint="Try again in a moment, or look at it with: shardforge cluster status"))
+
+    def moved(self) -> None:
+        """Take no answer any more (rule R6). The caller hears of it when the change of the map is over."""
+        del self._client.unanswered[self._number]
+        asyncio.get_running_loop().call_soon(self.settle, MovedError())
+
+    def give_up(self) -> None:
+        """Send no further copy."""
+        self._client.unanswered.pop(self._number, None)
+        super().give_up()
+
+
 class ShardClient:
     """One node's map of the shards and their leaders."""
 
@@ -249,6 +292,7 @@ class ShardClient:
         self.network = network
         self.calls = clock.wall_us()
         """The number of the last call. A process that starts again does not use its former numbers."""
+        self.unanswered: dict[int, RemoteCall[Any]] = {}
         self.listeners: list[Callable[[], None]] = []
         """Each is called when the map has changed."""
         self.recovering: list[Location] = []
@@ -380,30 +424,54 @@ class ShardClient:
         return pack(serving + self.recovering)
 
 
+class _Gathering(Later[list[A | None]]):
+    """The outcomes of several calls."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._outcomes: list[A | DatabaseError | None] = []
+        self._awaited: list[Awaited | None] = []
+        self._left = 0
+
+    def begin(self, calls: Sequence[tuple[Shard, Call[A]]]) -> Later[list[A | None]]:
+        self._left = len(calls)
+        for place, (shard, call) in enumerate(calls):
+            self._outcomes.append(None)
+            self._awaited.append(shard.call(call, partial(self._take, place)))
+        if not calls:
+            self.settle([])
+        return self
+
+    def _take(self, place: int, outcome: A | DatabaseError) -> None:
+        self._outcomes[place] = None if isinstance(outcome, MovedError) else outcome
+        self._left -= 1
+        if not self._left:
+            errors = [one for one in self._outcomes if isinstance(one, DatabaseError)]
+            self.settle(errors[0] if errors else cast("list[A | None]", self._outcomes))
+
+    def give_up(self) -> None:
+        super().give_up()
+        for awaited in self._awaited:
+            if awaited is not None:
+                awaited.give_up()
+
+
+def call_all(calls: Sequence[tuple[Shard, Call[A]]], reply: Reply[list[A | None]]) -> Awaited:
+    """Give `reply` what `ask_all` would return or raise."""
+    gathering: _Gathering[A] = _Gathering()
+    gathering.begin(calls).then(reply)
+    return gathering
+
+
 async def ask_all(calls: Sequence[tuple[Shard, Call[A]]]) -> list[A | None]:
     """Make calls at once, and return their answers; None for each that met MovedError.
 
     Raises: the first other error, when all calls have ended.
     """
-    loop = asyncio.get_running_loop()
-    others = [loop.create_task(_outcome(shard, call)) for shard, call in calls[1:]]
+    if len(calls) != 1:
+        gathering: _Gathering[A] = _Gathering()
+        return await gathering.begin(calls).wait()
     try:
-        found = [await _outcome(calls[0][0], calls[0][1])] if calls else []
-        for task in others:
-            found.append(await task)  # noqa: PERF401  # mypyc takes no await in a comprehension here
-    finally:
-        for task in others:
-            task.cancel()
-    for answer in found:
-        if isinstance(answer, DatabaseError):
-            raise answer
-    return cast("list[A | None]", found)
-
-
-async def _outcome(shard: Shard, call: Call[A]) -> A | DatabaseError | None:
-    try:
-        return await shard.ask(call)
+        return [await calls[0][0].ask(calls[0][1])]
     except MovedError:
-        return None
-    except DatabaseError as error:
-        return error
+        return [None]

@@ -106,4 +106,5 @@ class ShardServices:
     async def stop(self) -> None:
         """End it, and all tenures."""
         await self.leaders.stop()
+        self.oracle.stop()
         await self._tasks.stop()

@@ -31,10 +31,11 @@ AnyAnswer: TypeAlias = (
     | m.Pulled | m.News
 )  # fmt: skip
 
-Envelope: TypeAlias = tuple[ShardId, int, int, bool, AnyCall | None]
+Envelope: TypeAlias = tuple[ShardId, int, int, bool, m.Call[m.Answer] | None]
 """The shard, the tenure, the call's number, whether it was sent before, and the call; None follows `Working`."""
+_Envelope: TypeAlias = tuple[ShardId, int, int, bool, AnyCall | None]
 
-CALLS: Final[msgspec.msgpack.Decoder[Envelope]] = msgspec.msgpack.Decoder(Envelope)
+CALLS: Final[msgspec.msgpack.Decoder[Envelope]] = msgspec.msgpack.Decoder(_Envelope)
 ANSWERS: Final[msgspec.msgpack.Decoder[m.Answer]] = msgspec.msgpack.Decoder(AnyAnswer)
 encode: Final = msgspec.msgpack.Encoder().encode
 

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
+from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.waiting import settle
 from shardforge.shard.client import Shard
@@ -20,6 +21,8 @@ from shardforge.txn.scan import CHUNK_MAX, Chunk
 
 SHARDS_MAX: Final = 16
 """So many shards are asked ahead, each for one page."""
+
+_Ended: TypeAlias = asyncio.Future[Scanned | DatabaseError]
 
 
 class LaterSpans:
@@ -32,7 +35,7 @@ class LaterSpans:
         self._numbers: dict[Shard, list[int]] = {}
         self._sorted = 0
         self._timestamp = timestamp
-        self._sent: dict[Shard, asyncio.Future[None]] = {}
+        self._sent: dict[Shard, _Ended] = {}
         """The shards that were asked ahead and have not been reached. Each future tells that the call has ended."""
 
     def of(self, shard: Shard, current: int) -> list[int]:
@@ -58,21 +61,18 @@ class LaterSpans:
             numbers = self.of(other, current)
             if numbers:
                 ended = self._sent[other] = asyncio.get_running_loop().create_future()
-                sent = other.send_once(replace(call, spans=[self._spans[number] for number in numbers]))
-                sent.add_done_callback(partial(self._answered, other, numbers, ended))
+                spans = [self._spans[number] for number in numbers]
+                other.call(replace(call, spans=spans), partial(self._answered, other, numbers, ended))
 
-    def _answered(
-        self, shard: Shard, numbers: list[int], ended: asyncio.Future[None], sent: asyncio.Future[bytes]
-    ) -> None:
-        page: Scanned | None = shard.answer_in(sent)
-        if page is not None:
+    def _answered(self, shard: Shard, numbers: list[int], ended: _Ended, page: Scanned | DatabaseError) -> None:
+        if isinstance(page, Scanned):
             shard.offer(self._timestamp, page.index)
             self.fetched.update(zip(numbers, page.parts, strict=False))
-        settle(ended, None)
+        settle(ended, page)
 
     async def arrive(self, shard: Shard) -> bool:
-        """Wait for the call that was sent ahead to a shard. False: there is none."""
+        """Wait for the call that was sent ahead to a shard. False: there is none. Raises 57P03."""
         ended = self._sent.pop(shard, None)
-        if ended is not None:
-            await ended
+        if ended is not None and not ended.done() and type(page := await ended) is ConsensusError:
+            raise page  # a second call would look for the leader as long again
         return ended is not None

@@ -119,7 +119,7 @@ class RowLocks:
 
     async def check(self) -> None:
         """Raise 40001 unless the locks have stood until now (rule R4). Raises 57P03."""
-        answers: list[object] = [None]
+        answers: Sequence[object] = [None]
         while None in answers:
             lock_epochs = [
                 (shard, lock_epoch) for shard, lock_epoch in self.present().items() if lock_epoch != INFINITY
@@ -173,7 +173,8 @@ class RowLocks:
             finally:
                 transaction.waits_at = NodeId(0)
             if granted is not None and not shard.retired:
-                row: tuple[bool, Entry] = granted.rows[0]
+                row = granted.rows[0]
+                assert row is not None, "LockRow always tells"
                 if row[0]:
                     self.enter(transaction, shard, granted.lock_epoch)
                     self.last = None if strength is LockStrength.KEY_SHARE else (key, row[1])
@@ -200,7 +201,7 @@ class RowLocks:
             if self._returned:
                 await self._return_to(shard)
         step = self.next_step()  # one for all, since they may overtake each other
-        calls: list[tuple[Shard, Call]] = [
+        calls: list[tuple[Shard, Call[Granted | Drawn]]] = [
             (shard, LockFree(self._txn, step, keys, strength)) for shard, strength, keys in parts
         ]
         if serial is not None:
@@ -213,10 +214,10 @@ class RowLocks:
                 self._give_up(shard, keys)
             raise
         for (shard, strength, keys), granted in zip(parts, answers, strict=False):
+            assert not isinstance(granted, Drawn), "LockNext comes last"
             self._note_ahead(transaction, shard, strength, keys, granted)
-        if serial is None or answers[-1] is None:
+        if serial is None or not isinstance(drawn := answers[-1], Drawn):
             return None
-        drawn: Drawn = answers[-1]
         self._note_ahead(transaction, serial.shard, LockStrength.UPDATE, drawn.keys, drawn.granted)
         return drawn.value
 

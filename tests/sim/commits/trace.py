@@ -13,14 +13,13 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import msgspec
-from shardforge.shard.oracle.messages import Allocate, Renew
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD
 from shardforge.raft.messages import EntryKind
 from shardforge.rpc.calls import unpack
-from shardforge.shard import command
-from shardforge.shard.leader import messages
+from shardforge.shard import command, wire
+from shardforge.shard.leader.messages import Allocate, Renew
 from shardforge.shard.leader.reclaim import LOCK_RECLAIM
 from shardforge.shard.peers import decode_frame
 from shardforge.sim.network import RAFT, Parcel
@@ -185,4 +184,4 @@ def _told_of(parcel: Parcel) -> tuple[Any, ...]:
         return ()
     if not parcel.is_answer:
         return (call,)
-    return ("refused" if parcel.answer is None else messages.decode(parcel.answer, of_calls=False),)
+    return ("refused" if parcel.answer is None else wire.decode(parcel.answer, wire.ANSWERS),)

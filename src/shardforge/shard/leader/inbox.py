@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from functools import partial
 from typing import Final
 
+from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Network
 from shardforge.scheduler.waiting import settle
@@ -24,89 +24,103 @@ from shardforge.shard.leader.messages import (
     ScanSpans,
     TxnCall,
 )
-from shardforge.shard.wire import CALLS, METHOD, MOVED, WORKING, decode, encode
+from shardforge.shard.replies import Later
+from shardforge.shard.wire import CALLS, METHOD, MOVED, WORKING, Envelope, decode, encode
 
-PATIENCE_LOOKS: Final = 4
-"""A caller is told `Working` after so many looks."""
-KEPT_LOOKS: Final = 60
+PATIENCE_TICKS: Final = 4
+"""A caller is told `Working` after so many ticks."""
+KEPT_TICKS: Final = 60
 """An answer that nobody asks for is kept for so many."""
+UNKNOWN: Final = b""
+"""No call has the number that was asked for, so the caller sends its call again."""
 
 
 class _Running:
-    def __init__(self, task: asyncio.Task[bytes]) -> None:
-        self.task = task
-        self.replies: list[asyncio.Future[bytes]] = []
-        self.looks = 0
+    """A call whose answer has not left yet."""
+
+    def __init__(self, inbox: Inbox, sender: NodeId, number: int) -> None:
+        self.inbox = inbox
+        self.sender = sender
+        self.number = number
+        self.waiters: list[asyncio.Future[bytes]] = []
+        self.outcome: bytes | DatabaseError | None = None
+        self.ticks = 0
+        inbox.running[sender, number] = self
+
+    def end(self, outcome: Answer | DatabaseError) -> None:
+        self.outcome = _encoded(outcome)
+        self.deliver()
+
+    def deliver(self) -> None:
+        if self.outcome is not None and self.tell(self.outcome):
+            del self.inbox.running[self.sender, self.number]
+
+    def tell(self, outcome: bytes | DatabaseError) -> bool:
+        """Answer the copies that wait. False: none has got this."""
+        told = bool(self.waiters)
+        while self.waiters:
+            waiter = self.waiters.pop()
+            if isinstance(outcome, bytes):
+                settle(waiter, outcome)
+            elif not waiter.done():
+                waiter.set_exception(outcome)
+        return told
 
 
 class Inbox:
-    """One node's."""
+    """Passes calls to the tenures that they name, and keeps those that have to wait."""
 
     def __init__(self, led: dict[ShardId, Leader], network: Network) -> None:
+        self.running: dict[tuple[int, int], _Running] = {}
         self._led = led
-        self._running: dict[tuple[int, int], _Running] = {}
         network.serve(METHOD, self._on_call)
 
     def _on_call(self, sender: NodeId, body: bytes) -> bytes | Awaitable[bytes]:
-        shard, tenure, number, repeated, call = decode(body, CALLS)
-        leader, name = self._led.get(shard), (sender, number)
+        found = self._begin(sender, decode(body, CALLS))
+        if isinstance(found, bytes):
+            return found
+        if not isinstance(found, _Running):
+            raise found
+        waiter: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        found.waiters.append(waiter)
+        found.deliver()
+        return waiter
+
+    def _begin(self, sender: NodeId, envelope: Envelope) -> bytes | DatabaseError | _Running:
+        shard, tenure, number, repeated, call = envelope
+        leader = self._led.get(shard)
         if leader is not None and repeated and isinstance(call, TxnCall):
             leader.repeated.add(call.txn)
-        running = self._running.get(name)
-        if running is None:
-            if leader is None or leader.tenure != tenure:
-                return MOVED
-            if call is None:
-                return b""  # the caller sends it again
-            leader.load.called(sender, _requests_in(call))
-            answer = leader.leaders.answer(leader, call)
-            if isinstance(answer, Answer):
-                return encode(answer)
-            running = self._running[name] = _Running(asyncio.get_running_loop().create_task(_encoded(answer)))
-            running.task.add_done_callback(partial(self._reply, name))
-        reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        running.replies.append(reply)
-        running.looks = 0
-        if running.task.done():
-            self._reply(name, running.task)
-        return reply
+        running = self.running.get((sender, number)) if self.running else None
+        if running is not None:
+            running.ticks = 0
+            return running
+        if leader is None or leader.tenure != tenure:
+            return MOVED
+        if call is None:
+            return UNKNOWN
+        leader.load.called(sender, _requests_in(call))
+        outcome = leader.leaders.begin(leader, call)
+        if not isinstance(outcome, Later):
+            return _encoded(outcome)
+        running = _Running(self, sender, number)
+        outcome.then(running.end)
+        return running
 
-    def _reply(self, name: tuple[int, int], task: asyncio.Task[bytes]) -> None:
-        error = None if task.cancelled() else task.exception()
-        running = self._running.get(name)
-        if running is None or running.task is not task or not running.replies:
-            return
-        del self._running[name]
-        for reply in running.replies:
-            if error is None:
-                settle(reply, MOVED if task.cancelled() else task.result())
-            elif not reply.done():
-                reply.set_exception(error)
-
-    def look(self) -> None:
+    def tick(self) -> None:
         """Tell the callers of slow calls that these go on."""
-        for name, running in list(self._running.items()):
-            running.looks += 1
-            if running.looks >= PATIENCE_LOOKS:
-                while running.replies:
-                    settle(running.replies.pop(), WORKING)
-            if running.looks > KEPT_LOOKS and running.task.done():
-                del self._running[name]
-
-    async def stop(self) -> None:
-        """End the calls that are left."""
-        tasks = [running.task for running in self._running.values()]
-        await asyncio.sleep(0)  # each has begun, and so closes the coroutine that it was given
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        for name, running in list(self.running.items()):
+            running.ticks += 1
+            if running.ticks >= PATIENCE_TICKS:
+                running.tell(WORKING)
+            if running.ticks > KEPT_TICKS and running.outcome is not None:
+                del self.running[name]
 
 
-async def _encoded(answer: Awaitable[Answer]) -> bytes:
-    try:
-        return encode(await answer)
-    except MovedError:
-        return MOVED
+def _encoded(outcome: Answer | DatabaseError) -> bytes | DatabaseError:
+    if isinstance(outcome, DatabaseError):
+        return MOVED if isinstance(outcome, MovedError) else outcome
+    return encode(outcome)
 
 
 def _requests_in(call: Call[Answer]) -> int:

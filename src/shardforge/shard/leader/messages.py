@@ -27,12 +27,13 @@ from shardforge.storage.past_damage import Gap
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
+    from shardforge.shard.replies import Later
 
 A_co = TypeVar("A_co", bound="Answer", covariant=True)
 
-Handled: TypeAlias = "A_co | Coroutine[Any, Any, A_co]"
-"""What a handler returns: the answer, or the work that has to wait for it."""
-Handler: TypeAlias = "Callable[[Leader, Any], Handled[Answer]]"
+Handled: TypeAlias = "A_co | Later[A_co] | Coroutine[Any, Any, A_co]"
+"""What a handler returns: the answer, one that a callback will give, or work that needs a task."""
+Handler: TypeAlias = "Callable[[Leader, Any], Handled[Any]]"
 
 
 class MovedError(ConsensusError):

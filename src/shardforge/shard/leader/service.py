@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
-from shardforge.errors import declared_dead
+from shardforge.errors import DatabaseError, declared_dead
 from shardforge.ids import NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
-from shardforge.scheduler.waiting import settle
+from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.client import ShardClient
 from shardforge.shard.command import Command, Outcome
 from shardforge.shard.leader import bulk_loads, commits, endings, locking, messages, orphans, reads, stored, validation
@@ -26,6 +26,7 @@ from shardforge.shard.leader.waits import LockWaits
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.replica import Replica
+from shardforge.shard.replies import Later
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 
@@ -64,6 +65,7 @@ class Leaders:
         self.locks_lost = 0
         """Reclaims that a process has missed, and commits that were aborted for its silence."""
         self.orphans_resolved = 0
+        self._tasks = Tasks()
         self._inbox = Inbox(self.led, client.network)
         self._orphans: dict[ShardId, Orphans] = {}
         self._former: dict[ShardId, NodeId] = {}
@@ -113,30 +115,50 @@ class Leaders:
         self._handlers.update(handlers)
 
     def answer(self, leader: Leader, call: Call[A]) -> Handled[A]:
-        """Carry out a call, at once if that needs no waiting."""
-        answer = None
-        if self._takes(leader, call):
-            try:
-                answer = self._handlers[type(call)](leader, call)
-            except DamageError:
-                answer = None
-        return cast("Handled[A]", answer if isinstance(answer, Answer) else self._answer_later(leader, call, answer))
+        """Carry out a call for a caller that awaits what has to wait. Raises the refusal."""
+        answer = self._try_answer(leader, call)
+        return answer if isinstance(answer, (Answer, Later)) else self._answer_later(leader, call, answer)
+
+    def begin(self, leader: Leader, call: Call[A]) -> A | DatabaseError | Later[A]:
+        """Carry out a call for a caller that takes a callback. What has to wait gets a task."""
+        try:
+            answer = self._try_answer(leader, call)
+        except DatabaseError as error:
+            return error
+        if isinstance(answer, (Answer, Later)):
+            return answer
+        later: Later[A] = Later()
+        self.resume(leader, call, later, answer)
+        return later
+
+    def resume(self, leader: Leader, call: Call[A], later: Later[A], rest: Coroutine[Any, Any, A] | None) -> None:
+        """Let a task do the rest of a call, or all of it, and settle `later`."""
+        task = self._tasks.spawn(self._answer_later(leader, call, rest))
+        if rest is not None:
+            task.add_done_callback(lambda _: rest.close())  # a task that is cancelled early never awaits it
+        later.settle_by(task)
+
+    def _try_answer(self, leader: Leader, call: Call[A]) -> Handled[A] | None:
+        try:
+            return self._handlers[type(call)](leader, call) if self._takes(leader, call) else None
+        except DamageError:
+            return None
 
     def _takes(self, leader: Leader, call: Call[Answer]) -> bool:
         if isinstance(call, TxnCall) and not (leader.open and incarnation_of(call.txn) in self.oracle.members):
             return False
         return not leader.over and leader.lease.held()
 
-    async def _answer_later(
-        self, leader: Leader, call: Call[Answer], begun: Coroutine[Any, Any, Answer] | None
-    ) -> Answer:
+    async def _answer_later(self, leader: Leader, call: Call[A], begun: Coroutine[Any, Any, A] | None) -> A:
         while True:
             damage: DamageError | None = None
             try:
                 if begun is not None:
                     return await begun
                 await self._admit(leader, call)
-                answer = self._handlers[type(call)](leader, call)
+                answer: Handled[A] = self._handlers[type(call)](leader, call)
+                if isinstance(answer, Later):
+                    return await answer.wait()
                 return answer if isinstance(answer, Answer) else await answer
             except DamageError as error:
                 damage = error
@@ -233,7 +255,7 @@ class Leaders:
         """Look after slow calls and orphans, until cancelled."""
         while True:
             await self.clock.sleep(orphans.LOOK_SECONDS)
-            self._inbox.look()
+            self._inbox.tick()
             for watch in list(self._orphans.values()):
                 watch.look()
 
@@ -243,6 +265,6 @@ class Leaders:
         ended = list(self.led.values())
         for leader in ended:
             self._end(leader)
-        await self._inbox.stop()
+        await self._tasks.stop()
         for leader in ended:
             await leader.tasks.stop()

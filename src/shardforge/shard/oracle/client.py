@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Final, cast
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, Timestamp
-from shardforge.scheduler.waiting import Tasks, settle
+from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.client import Shard, ShardClient
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.messages import Allocate, Call, Leave, MovedError, News, Reserve
@@ -21,8 +22,27 @@ from shardforge.shard.ledger import Roster
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.horizon import Horizon
 from shardforge.shard.oracle.timeline import Timeline
+from shardforge.shard.replies import Awaited, Later, Reply, tell
 
 UNDER_WAY_MAX: Final = 4
+
+
+class _Request:
+    """One `Allocate`, and those who share it."""
+
+    def __init__(self) -> None:
+        self.replies: list[tuple[int, Reply[Sequence[Timestamp]]]] = []
+        """Each has the count of its timestamps."""
+        self.since = Timestamp(0)
+        """The newest timestamp that was known when it was sent."""
+        self.shards: list[Shard] = []
+        self.awaited: Awaited | None = None
+
+    def tell(self, outcome: Sequence[Timestamp] | DatabaseError) -> None:
+        first = 0
+        for count, reply in self.replies:
+            tell(reply, outcome if isinstance(outcome, DatabaseError) else outcome[first : first + count])
+            first += count
 
 
 class Oracle:
@@ -42,11 +62,12 @@ class Oracle:
         self._authority = authority
         self._client = client
         self._tasks = tasks
-        self._waiting: list[asyncio.Future[Timestamp]] = []
+        self._next: _Request | None = None
+        """The request that has not been sent, and can be joined."""
         self._reading = False
         """Whether one of those who wait will read at its timestamp."""
-        self._under_way: list[Timestamp] = []
-        """`last` at the beginning of each request."""
+        self._under_way: list[_Request] = []
+        self._stopped = False
         self._dated = Timestamp(0)
         """The timeline is known to be whole up to this timestamp. `last` may have come from another process."""
         authority.on_roster = self._learn
@@ -60,7 +81,7 @@ class Oracle:
     @property
     def awaited_from(self) -> Timestamp:
         """Every timestamp that this process has yet to be given is above this one."""
-        return min(self._under_way, default=self.last)
+        return self._under_way[0].since if self._under_way else self.last
 
     @property
     def present(self) -> Timestamp:
@@ -102,16 +123,18 @@ class Oracle:
 
     async def ask(self, call: Call[News]) -> Sequence[int]:
         """Call the controller, take over its news, and return their numbers."""
-        return (await self._news(call)).numbers
+        news = await self._news(call)
+        self._take(news)
+        return news.numbers
 
     async def _news(self, call: Call[News]) -> News:
-        news: News | None = None
         if self._authority.term is not None and isinstance(call, Allocate):  # the meta shard's tenure begins with one
             with suppress(MovedError):
                 drawn = self._authority.draw(call)
-                news = drawn if isinstance(drawn, News) else await drawn
-        if news is None:
-            news = await self._client.ask_at(META_START, call)
+                return drawn if isinstance(drawn, News) else await drawn
+        return await self._client.ask_at(META_START, call)
+
+    def _take(self, news: News) -> None:
         self.hear(news.last)
         if news.segments:
             self.timeline = self.timeline.extended(news.segments)
@@ -121,7 +144,6 @@ class Oracle:
             self._learn(news.roster)
         if news.horizon is not None:
             self.horizon = news.horizon
-        return news
 
     def try_next(self) -> Timestamp | None:
         """A timestamp above all given before; None if `next` must be awaited."""
@@ -135,12 +157,22 @@ class Oracle:
         drawn = self.try_next()
         if drawn is not None:
             return drawn
-        waiter: asyncio.Future[Timestamp] = asyncio.get_running_loop().create_future()
-        if not self._waiting and len(self._under_way) < UNDER_WAY_MAX:
-            self._under_way.append(self.last)
-            self._tasks.spawn(self._fetch(self.last)).add_done_callback(self._fetch_ended)
-        self._waiting.append(waiter)
-        return await waiter
+        later: Later[Sequence[Timestamp]] = Later()
+        self.allocate(1, later.settle)
+        return (await later.wait())[0]
+
+    def allocate(self, count: int, reply: Reply[Sequence[Timestamp]]) -> None:
+        """Give `reply` one or more rising timestamps above all given before. The roster is then as new as they are."""
+        found: list[Timestamp] = []
+        while (timestamp := self.try_next()) is not None:
+            found.append(timestamp)
+            if len(found) >= count:
+                reply(found)
+                return
+        if self._next is None:
+            self._next = _Request()
+            asyncio.get_running_loop().call_soon(self._send_next)
+        self._next.replies.append((count, reply))
 
     async def next_snapshot(self) -> Timestamp:
         """As `next`. The same message fetches the read indexes of shards that the controller's process leads."""
@@ -153,37 +185,48 @@ class Oracle:
             self.roster.version, count, Timestamp(after), self.timeline.newest, self._client.host.node, tenures
         )
 
-    async def _timestamps(self, count: int) -> Sequence[int]:
-        shards = self._client.read_lately() if self._reading else []
-        self._reading = False
-        news = await self._news(self._draw(count, 0, shards))
-        for shard, index in zip(shards, news.indexes, strict=False):
-            shard.expect(news.numbers[-1], index)
-        return news.numbers
+    def _send_next(self) -> None:
+        request = self._next
+        if request is not None and len(self._under_way) < UNDER_WAY_MAX:
+            request.since, request.shards = self.last, self._client.read_lately() if self._reading else []
+            self._next, self._reading = None, False
+            self._under_way.append(request)
+            self._send(request)
 
-    async def _fetch(self, since: Timestamp) -> None:
-        while self._waiting:
-            waiters, self._waiting = self._waiting, []
-            try:
-                numbers = await self._timestamps(len(waiters))
-            except DatabaseError as error:
-                _fail(waiters, error)
-            except asyncio.CancelledError:
-                self._waiting += waiters
-                raise
-            else:
-                for waiter, number in zip(waiters, numbers, strict=True):
-                    settle(waiter, Timestamp(number))
-            self._under_way.remove(since)
-            since = self.last
-            self._under_way.append(since)
-        self._under_way.remove(since)
+    def _send(self, request: _Request) -> None:
+        call = self._draw(sum([count for count, _ in request.replies]), 0, request.shards)
+        reply = partial(self._answered, request)
+        if self._stopped:
+            reply(ConsensusError("the node is stopping"))
+        elif self._authority.term is None:
+            request.awaited = self._client.router.shard_of(META_START).call(call, reply)
+        else:  # this process waits for its own lease, or for the next window
+            later: Later[News] = Later()
+            later.settle_by(self._tasks.spawn(self._news(call)))
+            request.awaited = later.then(reply)
 
-    def _fetch_ended(self, task: asyncio.Task[None]) -> None:
-        if task.cancelled():
-            waiters, self._waiting = self._waiting, []
-            self._under_way.pop()
-            _fail(waiters, ConsensusError("the node is stopping"))
+    def _answered(self, request: _Request, news: News | DatabaseError) -> None:
+        if isinstance(news, MovedError):
+            self._send(request)
+            return
+        if isinstance(news, DatabaseError):
+            request.tell(news)
+        else:
+            self._take(news)
+            for shard, index in zip(request.shards, news.indexes, strict=False):
+                shard.expect(news.numbers[-1], index)
+            request.tell(cast("Sequence[Timestamp]", news.numbers))
+        self._under_way.remove(request)
+        if self._next is not None:
+            asyncio.get_running_loop().call_soon(self._send_next)
+
+    def stop(self) -> None:
+        """Refuse all who wait for timestamps, and all who come."""
+        self._stopped = True
+        for request in list(self._under_way):
+            if request.awaited is not None:
+                request.awaited.give_up()
+            self._send(request)
 
     async def refresh(self) -> Timestamp:
         """Learn the present roster, and return the last timestamp that was given. It costs the controller no entry."""
@@ -202,9 +245,3 @@ class Oracle:
     async def report_exit(self, start: int) -> None:
         """Have a process declared dead at once. Requires: it has exited."""
         await self.ask(Leave(start))
-
-
-def _fail(waiters: list[asyncio.Future[Timestamp]], error: DatabaseError) -> None:
-    for waiter in waiters:
-        if not waiter.done():
-            waiter.set_exception(error)

@@ -24,6 +24,7 @@ from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.peers import NoPeers
 from shardforge.shard.reader import ShardReader, too_old
 from shardforge.shard.replica import Replica
+from shardforge.shard.replies import Awaited, Later, Reply
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.newest_cache import Entry
@@ -77,7 +78,13 @@ class FollowedShard(Shard):
             raise too_old()
         return self.copy
 
-    async def ask(self, call: Call) -> Any:
+    def call(self, call: Call[Any], reply: Reply[Any]) -> Awaited | None:
+        """Give `reply` the outcome of `ask`."""
+        later: Later[Any] = Later()
+        later.settle_by(Tasks().spawn(self.ask(call)))
+        return later.then(reply)
+
+    async def ask(self, call: Call[Any]) -> Any:
         """Read a large row, or describe the shard. Any other call is made for damaged files: another node answers."""
         if isinstance(call, Describe):
             return Description(self.replica.members, self.replica.size_bytes, self.gc_threshold)
