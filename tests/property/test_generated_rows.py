@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
+from shardforge.sql.execute import Executable
 from shardforge.sql.execute.generated import source
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, running_node, session_of
@@ -59,15 +60,15 @@ async def outcome(session: Session, prepared: Any, params: list[Any]) -> tuple[A
         rows = await session.fetch_all(await session.run(prepared, params))
         return repr(rows), dict(session.transaction().writes.values.items())
     except DatabaseError as error:
-        if error.sqlstate.startswith("22"):  # of two such errors, the operators first raise that of the parameters
-            return "22", None
         return error.sqlstate, error.message, error.detail
     finally:
         await session.rollback()
 
 
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 30))])
-async def test_generated_changes_equal_those_of_the_operators(seed: int) -> None:
+async def test_generated_changes_equal_those_of_the_operators(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The operators would first compute what only parameters decide, even in branches that no row takes.
+    monkeypatch.setattr(Executable, "check", lambda *_: None)
     chance, written = Random(seed), 0
     async with running_node() as node:
         session = session_of(node)
