@@ -10,8 +10,9 @@ lock (`blind` writes are index entries, which their row's lock protects).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from shardforge.txn.read_views import PresentView, ReadView
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Final, Protocol
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError, serialization_failure
@@ -83,12 +84,8 @@ class Transaction(Reader):
         """Whether it has ever drawn one."""
         self.has_emitted = False
         """Whether it has written a message for slots, so that they have to get its further changes in order."""
-        self.keeps_snapshot = False
-        """Whether, within `as_of_now`, it will go back to a snapshot for all its statements."""
         self.built: tuple[Callable[[bytes], bool], ...] = ()
         """Tells the keys of indexes that it has built. They were committed after its snapshot, but by nobody else."""
-        self.set_aside = Timestamp(0)
-        """The read timestamp that counts again after `as_of_now`."""
         self.row_locks = RowLocks(coordinator, txn)
         self.locks = self.row_locks.held
         self.began_us = 0
@@ -105,8 +102,9 @@ class Transaction(Reader):
         self._savepoints: list[tuple[int, int]] = []
         self.lock_log: list[tuple[bytes, HeldLock | None]] = []
         """The locks taken since the first savepoint, each with the one that the row had before."""
-        self.stays = False
-        """Whether statements that begin inside another one read at its snapshot."""
+        self.view: ReadView | None = None
+        """The top of the stack of read views."""
+        self.snapshots = coordinator.snapshots
 
     @property
     def is_open(self) -> bool:
@@ -141,55 +139,32 @@ class Transaction(Reader):
 
     def begin_statement(self) -> None:
         """A new statement: in READ COMMITTED the next read draws a new snapshot."""
-        if not self.stays:
+        if not self.is_in_stable_view:
             self.writes.hidden = None
-        if self.snapshot and self.isolation is Isolation.READ_COMMITTED and not self.stays:
-            self.drop_snapshot()
+            if self.snapshot and self.isolation is Isolation.READ_COMMITTED:
+                self.drop_snapshot()
 
     def drop_snapshot(self) -> None:
         """The next read draws a new snapshot. Above READ COMMITTED, nothing may have been read at this one."""
         self._coordinator.snapshots.unpin(self.snapshot)
         self.snapshot = Timestamp(0)
 
-    @contextmanager
-    def as_of_now(self) -> Iterator[None]:
-        """Within it the transaction reads and locks what is newest, and that is not validated: for what is locked
-        against others otherwise. PostgreSQL's DDL sees the catalog and the rows so at every isolation level."""
-        if self.isolation is Isolation.READ_COMMITTED:
-            yield
-            return
-        isolation, reads = self.isolation, self.reads
-        self.isolation, self.reads = Isolation.READ_COMMITTED, None
-        self.set_aside, self.snapshot = self.snapshot, Timestamp(0)
-        self.keeps_snapshot = True
-        try:
-            yield
-        finally:
-            self.keeps_snapshot = False
-            self.isolation, self.reads = isolation, reads
-            if self.set_aside:  # else the transaction begins to read here
-                if self.snapshot:
-                    self._coordinator.snapshots.unpin(self.snapshot)
-                self.snapshot, self.set_aside = self.set_aside, Timestamp(0)
+    def as_of_now(self) -> AbstractContextManager[None]:
+        """Within it the transaction reads and locks what is newest, as PostgreSQL's DDL does at every level."""
+        return nullcontext() if self.isolation is Isolation.READ_COMMITTED else PresentView(self)
 
-    def enter_body(self, *, keep: bool) -> tuple[Timestamp, bool]:
-        """Statements run inside the current one until `leave_body`: each at its own snapshot, or `keep` the current."""
-        before = self.snapshot, self.stays
-        self.stays = self.stays or keep
-        if not self.stays:
-            self.writes.enter()
-            if self.isolation is Isolation.READ_COMMITTED:
-                self.snapshot = Timestamp(0)
-        return before
+    @property
+    def kept_snapshot(self) -> Timestamp | None:
+        """The snapshot that it goes back to after `as_of_now`; 0 if it has not read yet, and None if it keeps none."""
+        view = self.view
+        while view is not None and not isinstance(view, PresentView):
+            view = view.outer
+        return None if view is None else view.snapshot
 
-    def leave_body(self, before: tuple[Timestamp, bool]) -> None:
-        """The statement that was set aside goes on."""
-        inside, self.stays = self.stays, before[1]
-        if not inside:
-            if self.isolation is Isolation.READ_COMMITTED:
-                self.begin_statement()
-                self.snapshot = before[0]
-            self.writes.leave()
+    @property
+    def is_in_stable_view(self) -> bool:
+        """Whether a new statement sees what the statement around it sees."""
+        return self.view is not None and self.view.is_stable
 
     async def past_timestamp(self) -> Timestamp:
         """`as_of`, found now if only its time is known."""
@@ -252,7 +227,7 @@ class Transaction(Reader):
     @property
     def sees_newest(self) -> bool:
         """Whether its next statement sees the newest committed versions, under nothing but the writes in memory."""
-        return self.isolation is Isolation.READ_COMMITTED and self.streamed is None and not self.stays
+        return self.isolation is Isolation.READ_COMMITTED and self.streamed is None and not self.is_in_stable_view
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values of `keys`, in their order."""

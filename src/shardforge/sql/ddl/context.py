@@ -265,7 +265,7 @@ class Ddl:
 
     def writes_inside(self, table: Table) -> bool:
         """Whether new rows and entries of the table go into this transaction, as its snapshot would not show others."""
-        return self.transaction.keeps_snapshot and not self.is_committed(table)
+        return self.transaction.kept_snapshot is not None and not self.is_committed(table)
 
     # ---- locks -----------------------------------------------------------------------------------
 

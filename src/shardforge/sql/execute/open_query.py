@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from shardforge.sql.execute.context import ExecContext, Row, Running
 from shardforge.sql.plan.nodes import Node
-from shardforge.txn.read_views import ReadView
+from shardforge.txn.read_views import CursorView
 
 Batches: TypeAlias = AsyncGenerator[list[Row], None]
 
@@ -25,13 +25,13 @@ async def _in_view(context: ExecContext, plan: Node, batches: Batches) -> Batche
     assert transaction is not None, "a statement runs in a transaction"
     await transaction.read_timestamp()
     with ExitStack() as held:
-        view = held.enter_context(closing(ReadView(transaction, context.coordinator.snapshots)))
+        view = held.enter_context(closing(CursorView(transaction)))
         held.enter_context(Running(context, plan))
         try:
             batch: list[Row] | None = []  # the first one only says that the query is open
             while batch is not None:
                 yield batch
-                with view.entered():
+                with view:
                     batch = await anext(batches, None)
         finally:
             await batches.aclose()

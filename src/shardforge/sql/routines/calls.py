@@ -7,6 +7,7 @@ Source: PostgreSQL 15, src/backend/commands/functioncmds.c (ExecuteCallStmt, Exe
 
 from __future__ import annotations
 
+from shardforge.txn.read_views import BodyView
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -193,13 +194,13 @@ class Routines:
             return fold(self._host.context().eval, self._host.catalog, routine, types, rows, use.result_type)
         if routine.result_type == oids.TRIGGER:
             raise QueryError("trigger functions can only be called as triggers", "0A000")
-        transaction = self._host.transaction()
-        kept = transaction.enter_body(keep=routine.volatility != "v")
+        view = BodyView(self._host.transaction(), stable=routine.volatility != "v")
+        view.enter()
         try:
             call = partial(self._call, routine, use, values)
             return await (self._as_declared(routine, call) if _differs(routine) else call())
         finally:
-            transaction.leave_body(kept)
+            view.leave()
 
     async def _as_declared(self, routine: Routine, call: Callable[[], Awaitable[Any]]) -> Any:
         """A call with what the routine's SET clauses say, and as its owner if it is SECURITY DEFINER."""
@@ -270,8 +271,8 @@ class Routines:
 
     async def fire(self, trigger: Trigger, event: Event) -> Any:
         """Run a trigger's function: the row that goes on, None for none."""
-        transaction = self._host.transaction()
-        kept = transaction.enter_body(keep=False)
+        view = BodyView(self._host.transaction(), stable=False)
+        view.enter()
         self.trigger_depth += 1
         try:
             frame = self._trigger_frame(trigger, event)
@@ -281,7 +282,7 @@ class Routines:
             return result_of(frame, trigger, event, value)
         finally:
             self.trigger_depth -= 1
-            transaction.leave_body(kept)
+            view.leave()
 
     def _trigger_frame(self, trigger: Trigger, event: Event) -> Frame:
         own, table = function_for(trigger), event.table

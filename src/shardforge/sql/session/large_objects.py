@@ -7,13 +7,11 @@ Source: PostgreSQL 15, src/backend/libpq/be-fsstubs.c, src/backend/storage/large
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.ids import Timestamp
+from shardforge.txn.read_views import ReadView
 from shardforge.sql.catalog.descriptors import SUPERUSER
 from shardforge.sql.catalog.large_objects import (
     OIDS_NEEDED,
@@ -49,8 +47,8 @@ class _Opened:
 
     oid: int
     writes: bool
-    snapshot: Timestamp
-    """The snapshot that it reads; 0: the statement's."""
+    view: ReadView
+    """One that writes shares the snapshot of each statement."""
     position: int = 0
 
 
@@ -203,12 +201,9 @@ class LargeObjects:
         found.require(self._access, "r")
         if writes:
             found.require(self._access, "w")
-        snapshot = Timestamp(0)
-        if not writes:
-            snapshot = await transaction.read_timestamp()
-            self._session.coordinator.snapshots.pin(snapshot)
+        view = ReadView(transaction, None if writes else await transaction.read_timestamp())
         number = next(number for number in range(len(self.opened) + 1) if number not in self.opened)
-        self.opened[number] = _Opened(oid, writes, snapshot)
+        self.opened[number] = _Opened(oid, writes, view)
         return number
 
     def _find(self, number: int, *, writes: bool = False) -> _Opened:
@@ -219,18 +214,6 @@ class LargeObjects:
             raise QueryError(f"large object descriptor {number} was not opened for writing", "55000")
         return found
 
-    @contextmanager
-    def _as_opened(self, opened: _Opened) -> Iterator[Transaction]:
-        """The transaction, reading what the descriptor reads."""
-        transaction = self._transaction()
-        before = transaction.snapshot
-        transaction.snapshot = opened.snapshot or before
-        try:
-            yield transaction
-        finally:
-            if opened.snapshot:
-                transaction.snapshot = before
-
     async def close(self, number: int) -> int:
         """Forget a descriptor. Raises: 42704."""
         self._find(number)
@@ -238,15 +221,13 @@ class LargeObjects:
         return 0
 
     def _forget(self, number: int) -> None:
-        snapshot = self.opened.pop(number).snapshot
-        if snapshot:
-            self._session.coordinator.snapshots.unpin(snapshot)
+        self.opened.pop(number).view.close()
 
     async def read(self, number: int, length: int) -> bytes:
         """The next bytes. Raises: 42704."""
         opened, store = self._find(number), await self.store(TableLockMode.ACCESS_SHARE)
-        with self._as_opened(opened) as transaction:
-            data = await store.read(transaction, opened.oid, opened.position, min(length, VALUE_MAX))
+        with opened.view:
+            data = await store.read(self._transaction(), opened.oid, opened.position, min(length, VALUE_MAX))
         opened.position += len(data)
         return data
 
@@ -267,8 +248,8 @@ class LargeObjects:
             offset += opened.position
         elif whence == 2:
             store = await self.store(TableLockMode.ACCESS_SHARE)
-            with self._as_opened(opened) as transaction:
-                offset += await store.size(transaction, opened.oid)
+            with opened.view:
+                offset += await store.size(self._transaction(), opened.oid)
         _check_target(offset)
         opened.position = offset
         return offset

@@ -179,9 +179,9 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     finally:
         shown.pop(ddl.ctx.session_id, None)
     await writer.finish()
-    if ddl.transaction.keeps_snapshot and index.unique:
+    if ddl.transaction.kept_snapshot is not None and index.unique:
         ddl.transaction.built += (_has_key(IndexSpace(table, index)),)
-    if ddl.transaction.set_aside and ddl.is_committed(table):  # it may see rows that are not in the index any more
+    if ddl.transaction.kept_snapshot and ddl.is_committed(table):  # it may see rows that the index lacks
         ddl.store.note_unseen([index.id])
     await ddl.put(table)
     if index.deferrable and not index.exclusion:
