@@ -10,7 +10,6 @@ lock (`blind` writes are index entries, which their row's lock protects).
 
 from __future__ import annotations
 
-from shardforge.txn.read_views import PresentView, ReadView
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Final, Protocol
@@ -29,6 +28,7 @@ from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.bulk.streamed import load, stream
 from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, not_granted, set_back
 from shardforge.txn.point_reads import get_many, try_version, values_at
+from shardforge.txn.read_views import PresentView, ReadView
 from shardforge.txn.reader import Reader
 from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, try_fetch
 from shardforge.txn.rows import HeldLock, Isolation, Locked, ReadSet, WaitPolicy

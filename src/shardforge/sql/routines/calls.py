@@ -7,7 +7,6 @@ Source: PostgreSQL 15, src/backend/commands/functioncmds.c (ExecuteCallStmt, Exe
 
 from __future__ import annotations
 
-from shardforge.txn.read_views import BodyView
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -48,6 +47,7 @@ from shardforge.sql.routines.validation import check_returns
 from shardforge.sql.routines.variables import Names
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Record
+from shardforge.txn.read_views import BodyView
 
 DEPTH_MAX: Final = 1000
 """Calls inside calls."""

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.txn.read_views import ReadView
 from shardforge.sql.catalog.descriptors import SUPERUSER
 from shardforge.sql.catalog.large_objects import (
     OIDS_NEEDED,
@@ -32,6 +31,7 @@ from shardforge.sql.session.commands.ddl_context import SessionDdl
 from shardforge.sql.session.info.privilege_functions import has_large_object_privilege
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import Isolation, Transaction
+from shardforge.txn.read_views import ReadView
 
 WRITES: Final = 0x20000
 READS: Final = 0x40000
