@@ -46,3 +46,8 @@ INCARNATIONS_MAX: Final = (1 << 20) - 1
 def incarnation_of(txn: int) -> int:
     """The incarnation of the process that runs a transaction."""
     return txn >> COUNTER_BITS
+
+
+def is_later(txn: int, other: int) -> bool:
+    """Whether a transaction began after another one of its process. The counter may have wrapped between them."""
+    return 0 < (txn - other) % (1 << COUNTER_BITS) < 1 << (COUNTER_BITS - 1)

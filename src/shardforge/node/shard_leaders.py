@@ -15,14 +15,14 @@ from shardforge.ports import Blocking
 from shardforge.raft.confchange import ConfChange
 from shardforge.rpc.calls import NOTHING, A, Calls, Method, R
 from shardforge.scheduler.waiting import Signal, settle
-from shardforge.scheduler.yielding import yield_now
+from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.storage import mvcc
-from shardforge.storage.engine import Pair, Snapshot
+from shardforge.storage.engine import Pair, Snapshot, Sparse
 from shardforge.storage.files import off_loop
 
 SURVEY_PAIRS = 3_000
@@ -201,8 +201,11 @@ class ShardLeaders:
         shard, attempt, epoch = asked
         async with self._leader(shard).loads_paused(LOADS_SECONDS):
             sealed = await self._order((shard, Seal(attempt, sealed=True)))
+        receipts = await run_preemptible(mvcc.receipts, Sparse(self._led(shard).engine))
         replica = self._led(shard)
-        return Merge(attempt, shard, sealed.span, epoch, replica.gc_threshold, sealed.absorbed, replica.ledger)
+        return Merge(
+            attempt, shard, sealed.span, epoch, replica.gc_threshold, sealed.absorbed, replica.ledger, receipts
+        )
 
     async def _order(self, asked: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
         """Apply a command, also in a sealed shard; what the shard is then."""

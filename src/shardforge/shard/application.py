@@ -33,6 +33,7 @@ from shardforge.shard.command import (
     Collect,
     Command,
     Commit,
+    CommitEach,
     CommitRecord,
     Enrol,
     Forget,
@@ -202,6 +203,16 @@ class Application:
         self._put_versions(command.writes, command.timestamp)
         return Outcome.APPLIED
 
+    def _commit_each(self, command: CommitEach) -> Outcome:
+        if command.term != self._named or not self._holds(command.writes):
+            return Outcome.REFUSED
+        timestamps = command.timestamps
+        for place, (key, value) in enumerate(command.writes):
+            self.batch.append(mvcc.put_version(key, timestamps[place], value))
+            self.versions.append((key, timestamps[place], value))
+        self.batch.append(command.receipt)
+        return Outcome.APPLIED
+
     def _prepare(self, command: Prepare) -> Outcome:
         if command.term != self._named or not self._holds(command.writes):
             return Outcome.REFUSED
@@ -367,6 +378,7 @@ class Application:
         self.shard = merged(shard, command)
         self._within = self.shard.span
         self.merged = True
+        self.batch += command.receipts
         self._keep_from(command.gc_threshold, command.ledger or Ledger(command.gc_threshold))
         self.batch.append(put_description(self.shard))
         return Outcome.APPLIED
@@ -467,6 +479,7 @@ class Application:
 
 _APPLY: dict[type[Any], Callable[[Application, Any], Outcome]] = {
     Commit: Application._commit,
+    CommitEach: Application._commit_each,
     Prepare: Application._prepare,
     CommitRecord: Application._commit_record,
     AbortRecord: Application._abort_record,

@@ -3,12 +3,13 @@
 One Raft entry carries the commands of one group commit, in order.
 
     Commit         versions of a transaction that touches this shard only
+    CommitEach     versions of lone changes, each with a timestamp of its own, and their receipt
     Prepare        intents of a transaction that touches several
     CommitRecord   the decision, at the anchor, with the anchor shard's own versions: create-if-absent
     AbortRecord    the other decision: create-if-absent (rule R5)
     Resolve        intents become versions, or go
     Forget         a record that nobody can need any more
-    Collect        versions that no reader can need any more
+    Collect        versions or receipts that nobody can need any more
     Window         the bound of the timestamp oracle (meta shard)
     Split          the shard's upper part becomes a shard of its own (`split`); alone in its entry
     BeginMerge          an attempt to merge: what earlier ones still send is refused from here on
@@ -51,6 +52,16 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag=1):
     timestamp: Timestamp
     term: int
     writes: Sequence[KeyValue]
+
+
+class CommitEach(msgspec.Struct, frozen=True, array_like=True, tag=24):
+    """It is new in version 0.4. A key may be written several times."""
+
+    term: int
+    writes: Sequence[KeyValue]
+    timestamps: Sequence[Timestamp]
+    """That of each write. They never fall."""
+    receipt: tuple[bytes, bytes]
 
 
 class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -162,6 +173,8 @@ class Merge(msgspec.Struct, frozen=True, array_like=True, tag=15):
     """The shards that the right one had absorbed."""
     ledger: Ledger | None = None
     """The right one's; None in the logs of earlier releases."""
+    receipts: Sequence[tuple[bytes, bytes]] = ()
+    """The right one's. They lie in no span, so `Absorb` could not take them back after a failed attempt."""
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag=16):
@@ -213,6 +226,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
 
 Writing: TypeAlias = Commit | Prepare | CommitRecord
+WITH_WRITES: Final = (Commit, CommitEach, Prepare, CommitRecord)
 
 
 class Fragment(msgspec.Struct, frozen=True, array_like=True, tag=20):
@@ -280,7 +294,7 @@ class Enrol(msgspec.Struct, frozen=True, array_like=True, tag=23):
     roster: Roster
 
 
-Command: TypeAlias = Numbered | Split | BeginMerge | Run | Miss | Enrol
+Command: TypeAlias = Numbered | CommitEach | Split | BeginMerge | Run | Miss | Enrol
 
 
 class Intent(msgspec.Struct, frozen=True, array_like=True):

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, TypeAlias, TypeVar
 
 from shardforge.ports import Blocking, Clock
-from shardforge.shard.command import Command, Commit, CommitRecord, Fragment, Piece, Prepare
+from shardforge.shard.command import WITH_WRITES, Command, Fragment, Piece
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.log import ShardLog
 from shardforge.shard.space import NodeSpace
@@ -41,14 +41,14 @@ Refuses: TypeAlias = Callable[[Command], bool]
 
 def stores_values(command: Command) -> bool:
     """Whether a command makes the users' data grow, and its proposer can bear a refusal."""
-    if isinstance(command, Commit | Prepare | CommitRecord):
+    if isinstance(command, WITH_WRITES):
         return any(value is not None and key < META_START for key, value in command.writes)
     return isinstance(command, Piece | Fragment)
 
 
 def writes_rows(command: Command) -> bool:
     """Whether a command stores or deletes users' data, and its proposer can bear a refusal."""
-    if isinstance(command, Commit | Prepare | CommitRecord):
+    if isinstance(command, WITH_WRITES):
         return any(key < META_START for key, _ in command.writes)
     return isinstance(command, Piece | Fragment)
 

@@ -19,6 +19,7 @@ from shardforge.shard.command import (
     Collect,
     Command,
     Commit,
+    CommitEach,
     CommitRecord,
     Forget,
     Fragment,
@@ -39,6 +40,7 @@ from shardforge.storage.engine import Engine
 
 _PLAIN: Final = (
     Commit,
+    CommitEach,
     CommitRecord,
     Prepare,
     PrepareFile,

@@ -12,6 +12,7 @@ from shardforge.shard.command import (
     Collect,
     Command,
     Commit,
+    CommitEach,
     CommitRecord,
     Forget,
     Fragment,
@@ -72,6 +73,8 @@ def weight(command: Command) -> int:
     """About how many bytes of an entry the command takes."""
     if isinstance(command, Commit | Prepare | CommitRecord):
         return size_of(command.writes)
+    if isinstance(command, CommitEach):
+        return size_of(command.writes) + len(command.receipt[1])
     if isinstance(command, Run):
         return sum(map(weight, command.commands))
     if isinstance(command, Absorb):
@@ -108,7 +111,7 @@ def are_ordinary(commands: Sequence[Command]) -> bool:
         if isinstance(one, Run):
             if not are_ordinary(one.commands):
                 return False
-        elif not isinstance(one, (Commit, Prepare, CommitRecord, Resolve, Forget, Collect)):
+        elif not isinstance(one, (Commit, CommitEach, Prepare, CommitRecord, Resolve, Forget, Collect)):
             return False
     return True
 

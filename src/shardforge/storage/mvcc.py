@@ -6,6 +6,7 @@
     t <user key>                  when the key was deleted, though that version was collected: for backups
     f <user key> <number:4>       a piece of a file of versions that is not linked yet; the key is the file's first
     p <term:8> <name> <number:4>  a fragment of a large value that is not written yet
+    r <timestamp:8>               a receipt: the answers of lone changes; both halves of a split keep it
     a                             the applied index (and whatever else the replica stores there)
     k                             the timestamp from which on readers find all that they need
     d                             the shard's span and epoch, once they are not those that it was made with
@@ -106,6 +107,11 @@ def put_intent(key: bytes, data: bytes | None) -> Write:
 def put_record(anchor: bytes, txn_id: int, data: bytes | None) -> Write:
     """The write of a transaction's record; None removes it."""
     return b"c" + anchor + _pack_u64(txn_id), data
+
+
+def receipt_key(timestamp: int) -> bytes:
+    """The key of a new receipt. No other shard has allocated the timestamp, so a merge overwrites no other receipt."""
+    return b"r" + _pack_u64(timestamp)
 
 
 def put_applied(data: bytes) -> Write:
@@ -374,6 +380,11 @@ def intents(reader: Reader, start: bytes, end: bytes, *, reverse: bool = False) 
     """The intents on keys of the span, in key order, or against it."""
     for engine_key, data in reader.scan(b"i" + start, b"i" + end, reverse=reverse):
         yield Intent(engine_key[1:], data)
+
+
+def receipts(reader: Reader) -> list[Pair]:
+    """All receipts, as pairs of the engine."""
+    return list(reader.scan(b"r", b"s"))
 
 
 def records(reader: Reader, start: bytes, end: bytes) -> Iterator[Record]:

@@ -24,14 +24,12 @@ import msgspec
 from shardforge.ids import META_SHARD, NodeId, Timestamp
 from shardforge.shard.command import (
     WINDOW_ANCHOR,
+    WITH_WRITES,
     Applied,
     Command,
-    Commit,
-    CommitRecord,
     Ingest,
     KeyValue,
     Piece,
-    Prepare,
     Window,
     applied_of,
     decode,
@@ -292,5 +290,5 @@ def _writes_in(payload: bytes, after: int) -> Iterator[KeyValue]:
     except (msgspec.MsgspecError, ValueError, OverflowError, struct.error):
         return
     for command in commands:
-        if isinstance(command, Commit | CommitRecord | Prepare):
+        if isinstance(command, WITH_WRITES):
             yield from command.writes
