@@ -43,7 +43,7 @@ def test_nothing_is_wrong_when_snapshots_are_cut_off(first: int) -> None:
     assert interruptions >= BATCH // 2
 
 
-_pull = Fetch._pull
+_pull = Fetch.pull
 
 
 async def _pull_what_comes(fetching: Fetch, node: NodeId, shard: ShardId, pin: int, staged: Engine) -> None:
@@ -57,5 +57,5 @@ async def _pull_what_comes(fetching: Fetch, node: NodeId, shard: ShardId, pin: i
 def test_a_build_that_installs_half_a_snapshot_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "PIECE_BYTES", 48)  # so that little is there when the first call fails
     monkeypatch.setattr(fetch, "ATTEMPTS", 1)
-    with patch.object(Fetch, "_pull", _pull_what_comes):
+    with patch.object(Fetch, "pull", _pull_what_comes):
         assert_noticed(minutes=0.15, workload="tickets", faults=("snapshot",))

@@ -20,6 +20,7 @@ from shardforge.encoding.keys import bucket_boundary, meta_key, range_prefix
 from shardforge.errors import ConsensusError, StorageError, TransactionError
 from shardforge.ids import META_SHARD, NodeId
 from shardforge.node.reports import Meter, report_of
+from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.application import Application
 from shardforge.shard.bootstrap import open_shards
 from shardforge.shard.command import (
@@ -442,15 +443,16 @@ def test_a_replica_whose_disk_stays_ill_is_given_up_where_others_have_the_shard(
         raise EngineError("Input/output error")
 
     async def test() -> None:
-        attempts = reopening.Reopener(SystemClock(), reopen, lambda replica, damage: given_up.append(damage))
+        tasks = Tasks()
+        attempts = reopening.Reopener(SystemClock(), tasks, reopen, lambda replica, damage: given_up.append(damage))
         replica = SimpleNamespace(id=1, only_copy=False)
         attempts.consider(replica, AssertionError("our mistake"))
-        assert not attempts._tasks
+        assert not tasks._running
         attempts.consider(replica, StorageError("could not write the log"))
         async with asyncio.timeout(5):
             while not given_up:  # noqa: ASYNC110
                 await asyncio.sleep(0)
-        await attempts.close()
+        await tasks.stop()
 
     asyncio.run(test())
     assert "took no writes" in given_up[0].message
