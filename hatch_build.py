@@ -48,7 +48,7 @@ COMPILED: Final = {
     ),
     "shard.oracle": "authority client cluster_time timeline timestamps",
     "sql.bulk": "framing",
-    "sql.catalog": "following store tablelocks",
+    "sql.catalog": "stale store tablelocks",
     "sql.execute": (
         "access accumulators context cursors ordering pairs read_ahead row_reader rows scan_condition usage"
     ),
@@ -76,10 +76,10 @@ COMPILED: Final = {
     "storage.wal": "format index log",
     "telemetry": "counters statement_tallies",
     "txn": (
-        "commit conditional_locks coordinator membership newest point_reads reader row_locks rows scan snapshots spans "
-        "states transaction writes"
+        "commit conditional_locks coordinator membership newest point_reads read_views reader row_locks rows scan "
+        "snapshots spans states transaction writes"
     ),
-    "txn.past": "store",
+    "txn.stale": "reader store",
 }
 """What is compiled, by package: where the time of point reads and small writes goes."""
 

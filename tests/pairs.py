@@ -11,7 +11,7 @@ import asyncpg
 
 from shardforge.config import Config
 from shardforge.node import Node
-from shardforge.txn.past.store import holds_all
+from shardforge.txn.stale.store import holds_all
 from tests.inprocess import MEMORY, running_node
 from tests.peers import until
 

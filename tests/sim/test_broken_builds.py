@@ -17,9 +17,9 @@ from shardforge.shard.leader.locks import LockTable
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.log import MemoryLog
 from shardforge.sim.workloads.queue import TAKEN_TWICE
-from shardforge.sql.catalog.following import FollowerCatalog
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions
+from shardforge.sql.catalog.stale import StaleCatalog
 from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.journal import Journal
@@ -83,7 +83,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "a catalog that does not move on": (
         {"workload": "followed", "minutes": 0.2},
-        patch.object(FollowerCatalog, "_changed", lambda catalog, _timestamp: not catalog._as_of),
+        patch.object(StaleCatalog, "_changed", lambda catalog, _timestamp: not catalog._as_of),
     ),
     "no validation of what was read": (
         {"workload": "append", "faults": ("slow-disk",), "by": "no order"},

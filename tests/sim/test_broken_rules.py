@@ -28,8 +28,8 @@ from shardforge.sql.session.transaction.stale_reads import Past
 from shardforge.storage import mvcc
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.feeds.history import History
-from shardforge.txn.past import closed
-from shardforge.txn.past.store import FollowedShard
+from shardforge.txn.stale import closed
+from shardforge.txn.stale.reader import checked
 from tests.sim.commit_scenes import SNAPSHOT, Stage, add, assert_fails, moment, play, read
 from tests.sim.mutation import mutated
 from tests.sim.scenes import until
@@ -164,7 +164,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "bounded readers that accept any age": (a_follower_falls_behind, patch.object(Past, "_age_us_max", lambda _: None)),
     "reading where versions were collected": (
         a_snapshot_at_a_follower_outlives_its_versions,
-        patch.object(FollowedShard, "gc_threshold", 0),
+        mutated(checked, "timestamp < shard.replica.gc_threshold", "False"),
     ),
     "a backup that does not wait for commits under way": (
         a_backup_meets_an_intent,

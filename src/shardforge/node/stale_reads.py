@@ -20,14 +20,14 @@ from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.services import ShardServices
-from shardforge.sql.catalog.following import FollowerCatalog, defaults_of
+from shardforge.sql.catalog.stale import StaleCatalog, defaults_of
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.virtual import virtual_tables
 from shardforge.telemetry.counters import Telemetry
-from shardforge.txn.past.closed import ClosedTimestamps, closed_now
-from shardforge.txn.past.store import PastStore, holds_all
+from shardforge.txn.stale.closed import ClosedTimestamps, closed_now
+from shardforge.txn.stale.store import StaleStore, holds_all
 
 INTERVAL_SECONDS: Final = 0.1
 """How often the leaders are asked while somebody reads."""
@@ -68,8 +68,8 @@ class StaleReads:
         self._started_us = started_us
         self._controller = controller
         self._end_sessions = end_sessions
-        self._store: PastStore | None = None
-        self._catalog: FollowerCatalog | None = None
+        self._store: StaleStore | None = None
+        self._catalog: StaleCatalog | None = None
         self._wanted = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -174,21 +174,21 @@ class StaleReads:
 
     # ---- what both share -------------------------------------------------------------------------
 
-    def _opened(self) -> PastStore | None:
+    def _opened(self) -> StaleStore | None:
         if self._store is None and self._whole():
-            self._store = PastStore(self._host, self.closed, self._clock)
+            self._store = StaleStore(self._services, self.closed)
             self._store.wanted = self._wanted.set
         return self._store
 
-    def _has_catalog(self, store: PastStore) -> bool:
+    def _has_catalog(self, store: StaleStore) -> bool:
         """Whether there is something to read. A new cluster closes timestamps before it has its first database."""
         if not store.ready(None):
             return False
         if self._catalog is None:
-            self._catalog = FollowerCatalog(store, virtual_tables())
+            self._catalog = StaleCatalog(store, virtual_tables())
         return bool(self._catalog.databases())
 
-    def _made(self, store: PastStore, *, standby: bool) -> Instance:
+    def _made(self, store: StaleStore, *, standby: bool) -> Instance:
         assert self._catalog is not None, "`_has_catalog` has made it"
         return Instance(
             live=self._live,

@@ -43,9 +43,8 @@ async def count_spans(
     try:
         for start, end in spans:
             written = view.writes.touches(start, end)
-            parts = coordinator.router.shards_of(start, end)
             alone = view.reads is None and view.streamed is None and not written
-            reader = parts[0][0].reader(timestamp) if alone and len(parts) == 1 else None
+            reader = view.replica_of(start, end, timestamp) if alone else None
             if reader is not None and not reader.pending.commits:
                 with suppress(DamageError):  # `scan` knows what to do
                     counted = await _count_keys(reader, start, end, timestamp)

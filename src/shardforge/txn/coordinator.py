@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Protocol
 
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
@@ -30,11 +29,13 @@ from shardforge.shard.oracle.timeline import Timeline
 from shardforge.shard.reader import too_old
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.commit import CommitProcess
+from shardforge.txn.membership import Membership
 from shardforge.txn.records import SpentRecords
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.row_locks import FREED_SECONDS, current_shards
 from shardforge.txn.rows import Isolation, Locked, WaitPolicy
 from shardforge.txn.snapshots import Snapshots
+from shardforge.txn.stale.reader import Replicas, StaleTransaction
 from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 from shardforge.txn.writes import WriteMemory
@@ -53,19 +54,6 @@ _DEFINITIONS = meta_key("catalog")[:-2]
 """The prefix of the keys of definitions, and of their names."""
 
 
-class Member(Protocol):
-    """Whether the process may serve; see `Membership`."""
-
-    @property
-    def start(self) -> int: ...
-
-    def check(self) -> None: ...
-
-    def held(self) -> bool: ...
-
-    async def wait(self) -> None: ...
-
-
 class Coordinator:
     """The transactions of one process."""
 
@@ -73,7 +61,7 @@ class Coordinator:
         self,
         client: ShardClient,
         oracle: Oracle,
-        membership: Member,
+        membership: Membership | None,
         snapshots: Snapshots,
         waits: LockWaits,
         *,
@@ -87,7 +75,9 @@ class Coordinator:
         self.client = client
         self.router = client.router
         self.oracle = oracle
-        self.membership = membership
+        self._membership = membership
+        self.stale: Replicas | None = None
+        """What its transactions read in place of the leaders, if it has no membership."""
         self.snapshots = snapshots
         self.waits = waits
         self.asynchronous = asynchronous
@@ -95,26 +85,34 @@ class Coordinator:
         self.frozen: Mapping[ShardId, ReadOnly] = {}
         """Shards that are only read, because their files are damaged and nobody else has them."""
         self.watches: Watches | None = None
-        """None where only the past is read."""
+        """None for stale reads."""
         self.active = 0
         self.live: dict[TxnId, Transaction] = {}
         """The transactions that some leader knows of, until their outcome is known."""
         self.records = SpentRecords(client)
         self.tasks = Tasks()
-        self._serves = membership.held
-        self._incarnation_bits = membership.start << COUNTER_BITS
+        self._incarnation_bits = 0 if membership is None else membership.start << COUNTER_BITS
         self._counter: int = oracle.last  # a meta shard that was salvaged may give an incarnation again
 
     def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
         """A new transaction. Costs nothing until it reads, locks or writes."""
         self.active += 1
         self._counter = (self._counter + 1) & ((1 << COUNTER_BITS) - 1)
-        return Transaction(self, TxnId(self._incarnation_bits | self._counter), isolation, read_only=read_only)
+        txn = TxnId(self._incarnation_bits | self._counter)
+        if self.stale is not None:
+            return StaleTransaction(self, txn, isolation, self.stale)
+        return Transaction(self, txn, isolation, read_only=read_only)
+
+    @property
+    def membership(self) -> Membership:
+        """The place of this process on the roster, without which nothing is committed or read strongly."""
+        assert self._membership is not None, "stale reads need none"
+        return self._membership
 
     @property
     def is_alone(self) -> bool:
-        """Whether no other process serves."""
-        return len(self.oracle.members) <= 1
+        """Whether its transactions call no other process."""
+        return self.stale is not None or len(self.oracle.members) <= 1
 
     def begin_past(self, timestamp: Timestamp) -> Transaction:
         """A read-only transaction that sees what was committed at or before `timestamp`.
@@ -169,24 +167,28 @@ class Coordinator:
 
     def serves(self) -> bool:
         """Whether nobody can have declared this process dead, so that it knows every definition in force."""
-        return self._serves()
+        return self._membership is not None and self._membership.held()
 
     def try_newest(self, key: bytes) -> Entry | None:
         """The newest committed version, if that is known without waiting."""
+        if self.stale is not None:
+            return self.stale.try_version(key, self.stale.closed)
         leader = self.router.shard_of(key).local
-        return leader.try_newest(key) if leader is not None and self._serves() else None
+        return leader.try_newest(key) if leader is not None and self.serves() else None
 
     def newest_timestamp(self) -> Timestamp:
         """A timestamp above every version and every mark's floor in the shards led here, at this moment; or 0."""
-        return Timestamp(self.oracle.last + 1 if self._serves() else 0)
+        return Timestamp(self.oracle.last + 1 if self.serves() else 0)
 
     async def newest(self, key: bytes) -> Entry:
         """The newest committed version: a strong read of one key, which needs no timestamp (rule R2)."""
+        if self.stale is not None:
+            return await self.stale.version(key, self.stale.closed)
         found = self.try_newest(key)
         if found is not None:
             return found
         answer = await self.client.ask_at(key, ReadKeys((key,), INFINITY))
-        if not self._serves():
+        if not self.serves():
             await self.membership.wait()
         newest: Entry = answer.versions[0]
         return newest

@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import TYPE_CHECKING
 
 from shardforge.ids import Bounds, Timestamp
+from shardforge.shard.reader import ShardReader
 from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.chunks import chunks_of, count_spans
@@ -52,6 +53,11 @@ class Reader(ABC):
     ) -> Scan:
         """A scan of the spans, own writes included. What does not pass the remote filter may be left out."""
         return SpanScan(self, self._coordinator, spans, most, reverse, remote_filter)
+
+    def replica_of(self, start: bytes, end: bytes, timestamp: Timestamp) -> ShardReader | None:
+        """The replica on this node that has the whole span at a timestamp, but for its pending commits."""
+        shard, _, high = self._coordinator.router.part(start, end)
+        return shard.reader(timestamp) if start < end == high else None
 
     async def spans_many(
         self, spans: list[Bounds], most: int, *, reverse: bool = False, remote_filter: RemoteFilter | None = None

@@ -4,23 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardforge.ids import Bounds
+from shardforge.ids import INFINITY, Bounds
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.leader.messages import Measure
 from shardforge.shard.leader.stored import stored_amount
+from shardforge.shard.router import R, Router
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.remote_filter.terms import Owner, RemoteFilter, encode
 from shardforge.storage.estimation import Amount
 from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.past.store import FollowedShard
+from shardforge.txn.stale.reader import checked
 
 
 def by_shard(coordinator: Coordinator, spans: Sequence[Bounds]) -> dict[Shard, list[Bounds]]:
     """The part of the spans that each shard has."""
-    found: dict[Shard, list[Bounds]] = {}
+    return _parts(coordinator.router, spans)
+
+
+def _parts(router: Router[R], spans: Sequence[Bounds]) -> dict[R, list[Bounds]]:
+    found: dict[R, list[Bounds]] = {}
     for start, end in spans:
-        for shard, low, high in coordinator.router.shards_of(start, end):
+        for shard, low, high in router.shards_of(start, end):
             found.setdefault(shard, []).append((low, high))
     return found
 
@@ -31,18 +36,23 @@ async def amount_in(
     """The amount of one index's entries in the spans, or of all keys. `enough`: see `Measure`. Raises: 57P03."""
     place = None if space is None else space.place()
     owned = b"" if place is None else encode(RemoteFilter((), (), b"", (), (), b"", (), Owner(*place)))
-    found = Amount(0, 0, 0)
+    found, owns = Amount(0, 0, 0), None if space is None else space.owner()
+    if coordinator.stale is not None:
+        replicas = _parts(coordinator.stale.router, spans)
+        for replica, parts in replicas.items():
+            call = Measure(parts, owned, sum(map(len, replicas.values())), enough)
+            found = found.plus(await run_preemptible(stored_amount, checked(replica, INFINITY).engine, call, owns))
+        return found
     while spans:
         shards = by_shard(coordinator, spans)
         count = sum(map(len, shards.values()))
         calls: list[tuple[Shard, Measure]] = []
         for shard, parts in shards.items():
             call = Measure(parts, owned, count, enough)
-            reader = shard.copy if isinstance(shard, FollowedShard) else shard.local and shard.local.applied
+            reader = None if shard.local is None else shard.local.applied
             if reader is None or not reader.is_current():
                 calls.append((shard, call))
                 continue
-            owns = None if space is None else space.owner()
             found = found.plus(await run_preemptible(stored_amount, reader.engine, call, owns))
             if 0 < enough <= found.rows:
                 return found

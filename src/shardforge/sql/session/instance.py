@@ -35,7 +35,7 @@ from shardforge.txn.membership import Membership
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
     from shardforge.sql.statistics.renewal import Renewer
-    from shardforge.txn.past.store import PastStore
+    from shardforge.txn.stale.store import StaleStore
     from shardforge.txn.store import Store
 
 
@@ -44,7 +44,7 @@ class Instance:
     """One node's SQL side."""
 
     live: LiveConfig
-    store: Store | PastStore
+    store: Store | StaleStore
     catalog: CatalogStore
     clock: Clock
     telemetry: Telemetry
@@ -71,7 +71,7 @@ class Instance:
     """Set by the server: cancel a session's statement, or end the session."""
     neighbours: Callable[[], list[Instance]] = lambda: []  # noqa: PIE807 - mypyc takes no class here
     """Set by the server: all instances of this process."""
-    follower: PastStore | None = None
+    follower: StaleStore | None = None
     """The store, where it reads at closed timestamps."""
     standby: bool = False
     """Whether it does so because this node reaches no majority, whatever its sessions have asked for."""

@@ -6,6 +6,7 @@ Each shard's leader is asked. A shard without one is listed all the same, as far
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from typing import Any
 
 from shardforge.encoding.keys import prefix_end, without_values
@@ -14,12 +15,13 @@ from shardforge.ids import ShardId
 from shardforge.shard.client import ShardClient
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.messages import Describe, Description
+from shardforge.shard.replica import Replica
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
-from shardforge.txn.coordinator import Transaction
+from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.internal import transact
 from shardforge.txn.shards.shardmap import SHARDS_START, ShardRow, decode_row, existing, sticky_of
 
@@ -53,14 +55,18 @@ async def rows(session: SessionState, relation: dict[str, Any] | None) -> list[t
         schema, name = relation.get("schemaname"), relation["relname"]
         spans = _spans(snapshot.table(schema, name, session.search_path))
     shown = bytes if session.access is None else without_values  # a bound is the beginning of a row's key
-    access = session.instance.store.client
-    stored = await transact(session.instance.store.coordinator, _stored)
-    await access.locate()
-    access.seed(existing(stored, _known(access, None)))
-    told, sticky = await _descriptions(access, _known(access, spans)), sticky_of(stored.values())
-    found = []
-    for shard in _known(access, spans):
-        leader, state = told.get(shard.id) or (None, access.host.find(shard.id))
+    coordinator, client = session.coordinator, session.coordinator.client
+    stored = await transact(coordinator, _stored)
+    told: Mapping[ShardId, tuple[int | None, Description | Replica]]
+    if coordinator.stale is None:
+        await client.locate()
+        client.seed(existing(stored, _known(coordinator, None)))
+        told = await _descriptions(client, _known(coordinator, spans))
+    else:
+        told = {replica.id: (replica.lead or None, replica) for replica in client.host.live}
+    found, sticky = [], sticky_of(stored.values())
+    for shard in _known(coordinator, spans):
+        leader, state = told.get(shard.id) or (None, client.host.find(shard.id))
         bounds = [printed(shown(key), names) for key in shard.span.bounds]
         held = (None, None) if state is None else (",".join(map(str, state.members.voters)), state.size_bytes)
         found.append((shard.id, *bounds, shard.epoch, leader, *held, shard.id in sticky))
@@ -72,8 +78,9 @@ async def _stored(transaction: Transaction) -> dict[ShardId, ShardRow]:
     return {row.id: row for row in [decode_row(value) async for chunk in chunks for _, value in chunk]}
 
 
-def _known(access: ShardClient, spans: list[tuple[bytes, bytes]] | None) -> list[ShardDescriptor]:
-    shards = [shard.descriptor for shard in access.router.shards if shard.descriptor.epoch]
+def _known(coordinator: Coordinator, spans: list[tuple[bytes, bytes]] | None) -> list[ShardDescriptor]:
+    router = coordinator.router if coordinator.stale is None else coordinator.stale.router
+    shards = [shard.descriptor for shard in router.shards if shard.descriptor.epoch]
     return [shard for shard in shards if spans is None or any(shard.span.overlaps(*span) for span in spans)]
 
 
@@ -95,7 +102,7 @@ async def _descriptions(
 def shards_of(instance: Instance, database: str, schema: str, table: str) -> set[ShardId]:
     """The shards that hold a table and its indexes. Raises QueryError 42P01, 3D000."""
     spans = _spans(instance.catalog.current(database).table(schema, table, ()))
-    return {shard.id for shard in _known(instance.store.client, spans)}
+    return {shard.id for shard in _known(instance.store.coordinator, spans)}
 
 
 def _spans(table: Table) -> list[tuple[bytes, bytes]]:

@@ -18,7 +18,7 @@ from shardforge.storage.estimation import Amount
 from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
-    from shardforge.txn.past.store import PastStore
+    from shardforge.txn.stale.store import StaleStore
 
 DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
 
@@ -26,7 +26,7 @@ DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
 class Sizes:
     """Sizes of what one snapshot of the catalog names; None for what it does not."""
 
-    def __init__(self, store: Store | PastStore, catalogs: CatalogStore, snapshot: CatalogSnapshot) -> None:
+    def __init__(self, store: Store | StaleStore, catalogs: CatalogStore, snapshot: CatalogSnapshot) -> None:
         self._coordinator = store.coordinator
         self._catalogs = catalogs
         self._snapshot = snapshot

@@ -99,7 +99,9 @@ async def run(session: Session, text: str) -> Outcome | Sender:
         words.options()
         key = await login_key(session.coordinator, writes=session.past is None)
         system = int.from_bytes(hashlib.sha256(b"system" + key).digest()[:8]) >> 1
-        row = str(system), 1, lsn_text(await session.coordinator.oracle.next()), session.database
+        stale = session.coordinator.stale
+        now = await session.coordinator.oracle.next() if stale is None else stale.closed
+        row = str(system), 1, lsn_text(now), session.database
         return Outcome("IDENTIFY_SYSTEM", _IDENTITY, [row])
     if words.take("CREATE_REPLICATION_SLOT"):
         return await _create(session, words)

@@ -19,7 +19,7 @@ from shardforge.shard.leader.garbage import FOLLOWERS_US
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn.past.closed import OFFERS_MAX, Closed, ClosedTimestamps, closed_now
+from shardforge.txn.stale.closed import OFFERS_MAX, Closed, ClosedTimestamps, closed_now
 from shardforge.txn.store import Store
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, running_node, session_of
@@ -187,7 +187,7 @@ def test_what_was_removed_is_refused_and_never_missed(monkeypatch: pytest.Monkey
 
 
 def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("shardforge.txn.past.store.WAIT_SECONDS", 0.05)
+    monkeypatch.setattr("shardforge.txn.stale.store.WAIT_SECONDS", 0.05)
 
     async def test(_writer: Session, reader: Session, _: Node, node: Node) -> None:
         following = following_of(node)
@@ -261,3 +261,23 @@ async def test_a_full_queue_of_garbage_keeps_what_followers_read(retention_sec: 
         newest = store.oracle.last
         assert store.services.leaders.garbage.horizon() == newest - retention_sec * 1_000_000
         assert store.services.leaders.garbage.horizon(retained=False) == newest - kept_us
+
+
+@given_by(followed)
+async def test_a_follower_scans_as_a_leader_does(writer: Session, reader: Session, _serving: Node, node: Node):
+    await run(writer, "CREATE INDEX ON t (b)")
+    await run(writer, "INSERT INTO t SELECT g, g % 7 FROM generate_series(51, 1500) g")
+    await run(writer, "DELETE FROM t WHERE a BETWEEN 100 AND 700")
+    await caught_up(following_of(node), "bounded")
+    for query in (
+        "SELECT * FROM t ORDER BY a",
+        "SELECT * FROM t WHERE a < 1000 ORDER BY a DESC LIMIT 320",
+        "SELECT count(*) FROM t",
+        "SELECT a FROM t WHERE b IN (2, 5) ORDER BY a",
+        "SELECT g, (SELECT max(a) FROM t WHERE b = g) FROM generate_series(0, 9) g",
+        "SELECT pg_relation_size('t') > 0",
+    ):
+        assert await run(reader, query) == await run(writer, query), query
+    assert [row[:4] for row in await run(reader, "SHOW SHARDS")] == [
+        row[:4] for row in await run(writer, "SHOW SHARDS")
+    ]

@@ -8,9 +8,11 @@ stays at an older timestamp keeps the one of that time.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TypeVar
 
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import INFINITY, Timestamp
+from shardforge.shard.reader import ShardReader
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, Role
 from shardforge.sql.catalog.relations import VirtualTables
@@ -19,14 +21,19 @@ from shardforge.sql.catalog.snapshot import KIND_OF, Descriptor
 from shardforge.sql.catalog.statistics import STATISTICS_PREFIX, TablePlace, TableStatistics, decode_statistics
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage import mvcc
-from shardforge.txn.past.store import FollowedShard, PastStore
+from shardforge.storage.damage import DamageError
+from shardforge.storage.version_scan import rows_of
+from shardforge.txn.stale.reader import being_replaced, checked
+from shardforge.txn.stale.store import StaleStore
+
+T = TypeVar("T")
 
 _START = codec.CATALOG_PREFIX
 _END = prefix_end(_START)
 _STATISTICS = STATISTICS_PREFIX, prefix_end(STATISTICS_PREFIX)
 
 
-def defaults_of(store: PastStore, user: str, database: str) -> dict[str, str]:
+def defaults_of(store: StaleStore, user: str, database: str) -> dict[str, str]:
     """The settings of a role's sessions in a database, as of the store's timestamp. No other object is read."""
     role, found = _named(store, "role", user), _named(store, "database", database)
     if not isinstance(role, Role):
@@ -34,7 +41,7 @@ def defaults_of(store: PastStore, user: str, database: str) -> dict[str, str]:
     return session_defaults(found if isinstance(found, Database) else None, role)
 
 
-def _named(store: PastStore, kind: str, name: str) -> Descriptor | None:
+def _named(store: StaleStore, kind: str, name: str) -> Descriptor | None:
     start, sought = codec.kind_prefix(kind), name.encode()
     for row in _rows(store, start, prefix_end(start), store.timestamp):
         if sought in row and (descriptor := codec.decode_row(row)[1]).name == name:
@@ -42,22 +49,24 @@ def _named(store: PastStore, kind: str, name: str) -> Descriptor | None:
     return None
 
 
-def _parts(store: PastStore, start: bytes, end: bytes) -> Iterator[tuple[FollowedShard, bytes, bytes]]:
+def _undamaged(shard: ShardReader, rows: Iterator[T]) -> Iterator[T]:
+    """The rows. Raises 57P03 where files are damaged, so that another node answers."""
+    try:
+        yield from rows
+    except DamageError as error:
+        raise being_replaced(shard) from error
+
+
+def _rows(store: StaleStore, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
     for shard, low, high in store.router.shards_of(start, end):
-        assert isinstance(shard, FollowedShard), "the store has no others"
-        yield shard, low, high
-
-
-def _rows(store: PastStore, start: bytes, end: bytes, timestamp: Timestamp) -> Iterator[bytes]:
-    for shard, low, high in _parts(store, start, end):
-        for _, value in shard.open_scan(low, high, timestamp, reverse=False):
+        for _, value in _undamaged(shard, rows_of(checked(shard, timestamp).engine, shard.gaps, low, high, timestamp)):
             yield value
 
 
-class FollowerCatalog(CatalogStore):
-    """The catalog of a `PastStore`, which tells it how far it is."""
+class StaleCatalog(CatalogStore):
+    """The catalog of a `StaleStore`, which tells it how far it is."""
 
-    def __init__(self, store: PastStore, virtual: VirtualTables) -> None:
+    def __init__(self, store: StaleStore, virtual: VirtualTables) -> None:
         """The catalog as of the store's timestamp, which is not 0."""
         super().__init__(store.coordinator, virtual)
         self._store = store
@@ -86,16 +95,16 @@ class FollowerCatalog(CatalogStore):
         self.statistics = {place: found for one in self._decoded_statistics.values() for place, found in one.items()}
 
     def _changed(self, timestamp: Timestamp) -> bool:
-        parts = [*_parts(self._store, _START, _END), *_parts(self._store, *_STATISTICS)]
-        applied = [shard.applied for shard, _, _ in parts]
+        parts = [*self._store.router.shards_of(_START, _END), *self._store.router.shards_of(*_STATISTICS)]
+        applied = [shard.replica.applied for shard, _, _ in parts]
         if applied == self._seen:
             return False
         found = [version.timestamp for part in parts for version in self._since(*part)]
         self._seen = applied if all(one <= timestamp for one in found) else []
         # A deletion may have been collected, with all that it deleted.
-        collected = any(shard.gc_threshold > self._as_of for shard, _, _ in parts)
+        collected = any(shard.replica.gc_threshold > self._as_of for shard, _, _ in parts)
         return collected or any(one <= timestamp for one in found)
 
-    def _since(self, shard: FollowedShard, low: bytes, high: bytes) -> Iterator[mvcc.Version]:
-        engine = shard.engine_at(shard.gc_threshold)
-        return shard.whole(mvcc.versions_in(engine, low, high, self._as_of, INFINITY))
+    def _since(self, shard: ShardReader, low: bytes, high: bytes) -> Iterator[mvcc.Version]:
+        engine = checked(shard, INFINITY).engine
+        return _undamaged(shard, mvcc.versions_in(engine, low, high, self._as_of, INFINITY))

@@ -1,0 +1,145 @@
+"""Reads of this node's replicas at a closed timestamp. They meet no pending commit, and call nobody.
+
+A leader removes versions that readers below its replica's `gc_threshold` need, so these are refused (72000). Where a
+replica was split, merged, replaced or damaged, another node has to answer (57P03).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+from shardforge.errors import ConsensusError
+from shardforge.ids import Bounds, Timestamp, TxnId
+from shardforge.scheduler.yielding import each, yield_now, yield_point
+from shardforge.shard.reader import LargeRowError, ShardReader, too_old
+from shardforge.shard.router import Router
+from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
+from shardforge.storage.newest_cache import Entry
+from shardforge.storage.version_scan import VersionScan
+from shardforge.txn.remote_filter import RemoteFilter
+from shardforge.txn.rows import Isolation
+from shardforge.txn.scan import UNLIMITED, Chunk, Scan
+from shardforge.txn.spans import SEEK_STEPS
+from shardforge.txn.transaction import Transaction
+
+if TYPE_CHECKING:
+    from shardforge.txn.coordinator import Coordinator
+
+
+def being_replaced(shard: ShardReader) -> ConsensusError:
+    """57P03: this node is about to have another replica of the shard."""
+    return ConsensusError(f"shard {shard.descriptor.id} is being replaced on this node", hint="Try again in a moment.")
+
+
+def checked(shard: ShardReader, timestamp: Timestamp) -> ShardReader:
+    """The replica, for what a reader at `timestamp` opens before it yields. Raises 57P03, 72000."""
+    if not shard.is_current():
+        raise being_replaced(shard)
+    if timestamp < shard.replica.gc_threshold:
+        raise too_old()
+    return shard
+
+
+class Replicas:
+    """A replica of every shard."""
+
+    def __init__(self, shards: list[ShardReader]) -> None:
+        self.router: Router[ShardReader] = Router(shards)
+        self.closed = Timestamp(0)
+        """The newest closed timestamp that all of them have applied; 0: none yet."""
+
+    def try_version(self, key: bytes, timestamp: Timestamp) -> Entry | None:
+        """The version of a key at a timestamp; None if it takes `version`."""
+        try:
+            return checked(self.router.shard_of(key), timestamp).try_version(key, timestamp)
+        except (DamageError, LargeRowError):
+            return None
+
+    async def version(self, key: bytes, timestamp: Timestamp) -> Entry:
+        """The version of a key at a timestamp."""
+        found, shard = self.try_version(key, timestamp), self.router.shard_of(key)
+        try:
+            return await checked(shard, timestamp).read_slowly(key, timestamp) if found is None else found
+        except DamageError as error:
+            raise being_replaced(shard) from error
+
+
+class StaleTransaction(Transaction):
+    """A read-only transaction whose `Reader` is the replicas. Each of its snapshots is the newest closed timestamp."""
+
+    def __init__(self, coordinator: Coordinator, txn: TxnId, isolation: Isolation, replicas: Replicas) -> None:
+        super().__init__(coordinator, txn, isolation, read_only=True)
+        self.replicas = replicas
+
+    async def read_timestamp(self) -> Timestamp:
+        if not self.snapshot:
+            self.snapshot, self.has_read = self.replicas.closed, True
+            self.snapshots.pin(self.snapshot)
+        return self.snapshot
+
+    async def get(self, key: bytes) -> bytes | None:
+        return (await self.replicas.version(key, self.snapshot or await self.read_timestamp()))[1]
+
+    async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        found: list[bytes | None] = []
+        for key in each(keys):
+            found.append(await self.get(key))  # noqa: PERF401  # mypyc takes no await in a comprehension here
+        return found
+
+    def open_scan(
+        self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
+    ) -> Scan:
+        return _ReplicaScan(self, spans, most, reverse)
+
+    def replica_of(self, start: bytes, end: bytes, timestamp: Timestamp) -> ShardReader | None:
+        shard, _, high = self.replicas.router.part(start, end)
+        return checked(shard, timestamp) if start < end == high else None
+
+
+class _ReplicaScan(Scan):
+    def __init__(self, reader: StaleTransaction, spans: list[Bounds], most: int, reverse: bool) -> None:
+        super().__init__(spans, most, reverse)
+        self._reader = reader
+        self._timestamp = Timestamp(0)
+        self._number, self._start, self._end, self._left = -1, b"", b"", 0
+        """The place of the current span, the rest of it, and how many of its rows may still come."""
+
+    async def next(self, goal: int) -> Chunk | None:
+        self._timestamp = self._timestamp or await self._reader.read_timestamp()
+        versions = VersionScan(self._timestamp, self.reverse)
+        found: Chunk = []
+        self.numbers = []
+        while len(found) < goal and not (found and versions.is_due):
+            yield_point()
+            if versions.is_due:
+                versions.looked = versions.size = 0
+                await yield_now()
+            if self._left and self._start < self._end:
+                found += self._read(versions, min(goal - len(found), self._left))
+            elif self._number + 1 < len(self.spans):
+                self._number, self._left = self._number + 1, self.most
+                self._start, self._end = self.spans[self._number]
+                versions.looked += SEEK_STEPS
+            else:
+                break
+        return found or None
+
+    def _read(self, versions: VersionScan, count: int) -> Chunk:
+        shard, low, high = self._reader.replicas.router.part(self._start, self._end, reverse=self.reverse)
+        engine = checked(shard, self._timestamp).engine
+        versions.aim(low, high)
+        try:
+            with closing(engine.walk(mvcc.history_span(low, high)[1], thorough=versions.stuck)) as walk:
+                rows = versions.read(walk, shard.gaps, count)
+        except DamageError as error:
+            raise being_replaced(shard) from error
+        self._start, self._end = (self._start, versions.end) if self.reverse else (versions.start, self._end)
+        self._left -= len(rows)
+        self.numbers += [self._number] * len(rows)
+        return rows
+
+    def close(self) -> None:
+        """It holds nothing between two chunks."""

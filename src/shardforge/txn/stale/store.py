@@ -1,0 +1,137 @@
+"""Every shard of a node as of the newest closed timestamp that its replicas have applied. Nothing is written."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from shardforge.errors import ConsensusError
+from shardforge.ids import Timestamp
+from shardforge.shard.host import Host
+from shardforge.shard.leader.waits import LockWaits
+from shardforge.shard.reader import ShardReader
+from shardforge.shard.replica import Replica
+from shardforge.shard.services import ShardServices
+from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.snapshots import Snapshots
+from shardforge.txn.stale.closed import ClosedTimestamps
+from shardforge.txn.stale.reader import Replicas
+
+WAIT_SECONDS: Final = 1.0
+"""How long a statement waits for a timestamp that it may read at."""
+
+
+def holds_all(host: Host) -> bool:
+    """Whether every key's shard has a replica here, with a state in it that can be read."""
+    return host.whole and all(replica.applied and replica.damage is None for replica in host.live)
+
+
+class StaleStore:
+    """The store of stale reads. Its timestamp moves on while leaders close newer ones."""
+
+    def __init__(self, services: ShardServices, closed: ClosedTimestamps) -> None:
+        """Raises ConsensusError 57P03 when not every shard is here."""
+        host = self.host = services.host
+        if not holds_all(host):
+            raise ConsensusError(f"node {host.node} does not hold all shards")
+        self.wanted: Callable[[], None] = lambda: None
+        """Called when somebody reads: the leaders are to be asked for a newer closed timestamp."""
+        self.moved: Callable[[Timestamp], None] = lambda timestamp: None
+        """Called with the next timestamp just before it is read at."""
+        self._closed = closed
+        self._clock = services.clock
+        self._replicas = Replicas(self._shards())
+        self.router = self._replicas.router
+        self.coordinator = Coordinator(services.client, services.oracle, None, Snapshots(), LockWaits())
+        self.coordinator.stale = self._replicas
+        host.listen_to_splits(self._on_reshaping)
+        host.listen_to_merges(self._on_reshaping)
+        self.advance()
+
+    def _shards(self) -> list[ShardReader]:
+        return [ShardReader(replica) for replica in self.host.live]
+
+    def _has_versions_at(self, timestamp: Timestamp) -> bool:
+        return all(timestamp >= shard.replica.gc_threshold for shard in self.router.shards)
+
+    @property
+    def whole(self) -> bool:
+        """Whether this node still holds every shard."""
+        return holds_all(self.host)
+
+    def readable(self) -> bool:
+        """Whether the router leads to replicas as they are; it is made again where they have changed."""
+        if all(shard.is_current() for shard in self.router.shards):
+            return True
+        if not self.whole or any(replica.installing for replica in self.host.live):
+            return False
+        self.router.replace(self._shards())
+        return True
+
+    def _on_reshaping(self, *_replicas: Replica) -> None:
+        """A split or a merge: what was found in one shard is another's from here on, at every earlier timestamp too."""
+        if self.host.whole:
+            self.router.replace(self._shards())
+
+    async def end(self) -> None:
+        """Stop listening to the shards."""
+        self.host.unlisten_to_splits(self._on_reshaping)
+        self.host.unlisten_to_merges(self._on_reshaping)
+
+    # ---- how far it is ---------------------------------------------------------------------------
+
+    @property
+    def timestamp(self) -> Timestamp:
+        """The timestamp that is read at now; 0: none was closed yet."""
+        return self._replicas.closed
+
+    @property
+    def time_us(self) -> int:
+        """The time of that timestamp."""
+        return self._closed.timeline.time_of(self._replicas.closed)
+
+    def advance(self) -> None:
+        """Read at the newest closed timestamp whose state is here. Never goes back."""
+        if not self._closed.waiting or not self.readable():
+            return
+        newest = self._closed.usable({r.id: r.applied for r in self.host.replicas})
+        if newest > self._replicas.closed and self._has_versions_at(newest):
+            self.moved(newest)
+            self._replicas.closed = newest
+
+    @property
+    def age_us(self) -> int:
+        """How old at most what is read now is."""
+        return self._clock.monotonic_ns() // 1000 - self._closed.asked_us
+
+    def ready(self, age_us_max: int | None) -> bool:
+        """Whether a transaction may read now, and, unless any age will do, at most so far back."""
+        self.advance()
+        timestamp = self._replicas.closed
+        return (
+            timestamp > 0
+            and self.readable()
+            and self._has_versions_at(timestamp)
+            and (age_us_max is None or self.age_us <= age_us_max)
+        )
+
+    async def wait_ready(self, age_us_max: int | None) -> bool:
+        """`ready`, awaited for a moment in which the leaders are asked for more."""
+        self.wanted()
+        if self.ready(age_us_max):
+            return True
+        # A task: a connection's flow has no timeouts.
+        return await asyncio.ensure_future(self._ready_in_time(age_us_max))
+
+    async def _ready_in_time(self, age_us_max: int | None) -> bool:
+        try:
+            await asyncio.wait_for(self._become_ready(age_us_max), WAIT_SECONDS)
+        except TimeoutError:
+            return False
+        return True
+
+    async def _become_ready(self, age_us_max: int | None) -> None:
+        while not self.ready(age_us_max):
+            self.wanted()
+            await self.host.heard()
