@@ -110,6 +110,13 @@ class LocalNetwork:
         """Who takes frames."""
         self._take = handler
 
+    def is_clear(self, node: NodeId) -> bool:
+        """Whether there is a way there and back."""
+        return None not in (self._fabric.reach(self._node, node), self._fabric.reach(node, self._node))
+
+    def on_broken(self, handler: Callable[[NodeId], None]) -> None:
+        """Connections do not break."""
+
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Connections do not break."""
 

@@ -8,7 +8,6 @@ from typing import Final
 
 from shardforge.server.peer import frames
 from shardforge.shard import wire
-from shardforge.shard.peers import decode_frame
 
 _KEYS: Final = {"Allocate": "Draw", "Prewrite": "Mark", "OnePhaseCommit": "CommitAll"}
 """These calls keep their former names in the output, so that it can be compared between releases."""
@@ -25,4 +24,6 @@ def _names(data: bytes) -> Iterator[str]:
             _, method, body = frames.read_call(payload)
             yield type(wire.decode(body, wire.CALLS)[4]).__name__ if method == b"shard" else method.decode()
         elif kind == frames.FRAME:
-            yield from (message.kind.name.lower() for _, message in decode_frame(payload))
+            frame = wire.decode_frame(payload)
+            yield from (message.kind.name.lower() for _, message in frame.raft)
+            yield from (type(envelope[4]).__name__ for envelope in frame.calls)

@@ -71,7 +71,7 @@ class Network(Protocol):
         network.serve("read", handler)                  # handler(sender, body) -> bytes, or an awaitable of bytes
         answer = await network.call(node, "read", body)
 
-    All messages of one turn of the event loop leave together, so calls that are made together cost little.
+    All calls of one turn of the event loop leave together, so those that are made together cost little.
     """
 
     def set_address(self, node: NodeId, address: str) -> None:
@@ -83,7 +83,7 @@ class Network(Protocol):
         ...
 
     def send(self, node: NodeId, frame: bytes) -> None:
-        """Send one frame; it may be lost, also without a word. What arrives from one node keeps its order."""
+        """Send one frame now; it may be lost, also without a word. What arrives from one node keeps its order."""
         ...
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> Future[bytes]:
@@ -101,6 +101,14 @@ class Network(Protocol):
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Set the handler for the frames that arrive."""
+        ...
+
+    def is_clear(self, node: NodeId) -> bool:
+        """Whether frames pass directly to a node and back, as far as is known, and few bytes wait to leave."""
+        ...
+
+    def on_broken(self, handler: Callable[[NodeId], None]) -> None:
+        """Set the handler for the end of any connection to or from a node: frames may be lost with it."""
         ...
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:

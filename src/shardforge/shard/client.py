@@ -17,6 +17,8 @@ from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import Bounds, NodeId, ShardId, Timestamp
 from shardforge.ports import Clock, Network
 from shardforge.rpc.calls import pack, unpack
+from shardforge.rpc.refusals import decode_error
+from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START, ShardDescriptor, Span
 from shardforge.shard.host import Host
@@ -33,7 +35,7 @@ from shardforge.shard.reader import ShardReader
 from shardforge.shard.replica import Replica
 from shardforge.shard.replies import Awaited, Later, Reply
 from shardforge.shard.router import Router
-from shardforge.shard.wire import ANSWERS, METHOD, decode, encode
+from shardforge.shard.wire import ANSWERS, METHOD, Returned, decode, encode
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.local import LocalLeader
@@ -49,7 +51,7 @@ ANSWER_SECONDS: Final = 2.5
 BYTES_A_SECOND: Final = 5e6
 """A large call has more time, as if the network were so slow."""
 PAUSE_SECONDS_MIN: Final = 0.02
-PAUSE_SECONDS_MAX: Final = 0.25
+BACKOFF: Final = Backoff(PAUSE_SECONDS_MIN, 0.25)
 LOCATE_SECONDS: Final = 0.5
 COPY_SECONDS: Final = 2.0
 """How long a follower is given to catch up, for work that reads its files."""
@@ -214,8 +216,13 @@ class RemoteCall(Later[A]):
         self._client = client
         self._call = call
         self._number = client.calls = client.calls + 1
-        self._losses = 0
-        self._heard = client.now()
+        self._pause = 0.0
+        """The pause after the last loss; 0 while there was none."""
+        self.framed = False
+        """Whether its answer is to come in a frame. Only the first copy goes in one."""
+        self.silence = 0.0
+        """For how many seconds of ticks that answer has not come."""
+        self._heard = 0.0
 
     def begin(self) -> Later[A]:
         """Send the first copy."""
@@ -231,8 +238,12 @@ class RemoteCall(Later[A]):
         if not shard.tenure:
             self.take(None)
         elif self._number in client.unanswered:
-            body = encode((shard.id, shard.tenure, self._number, self._losses > 0, call))
-            seconds = (2 if self._losses else 1) * ANSWER_SECONDS + len(body) / BYTES_A_SECOND
+            body = encode((shard.id, shard.tenure, self._number, self._pause > 0, call))
+            self.framed = call is not None and not self._pause and client.host.peers.try_call(shard.node, body)
+            if self.framed:
+                return
+            self._heard = self._heard or client.now()
+            seconds = (2 if self._pause else 1) * ANSWER_SECONDS + len(body) / BYTES_A_SECOND
             client.network.call(shard.node, METHOD, body, seconds).add_done_callback(self._returned)
 
     def _returned(self, sent: asyncio.Future[bytes]) -> None:
@@ -249,6 +260,7 @@ class RemoteCall(Later[A]):
         client, kind = self._client, type(outcome)
         if self._number not in client.unanswered:
             return
+        self.framed = False
         if outcome is None or (kind is NetworkError and cast("NetworkError", outcome).sqlstate == "08006"):
             self._repeat()
         elif kind is Working:
@@ -262,12 +274,11 @@ class RemoteCall(Later[A]):
 
     def _repeat(self) -> None:
         client, shard = self._client, self.shard
-        failure = client.failure(shard)
+        failure, self._heard = client.failure(shard), self._heard or client.now() - self.silence
         if failure is None and client.now() - max(self._heard, shard.recovering_at) <= UNREACHABLE_SECONDS:
             client.search()
-            pause = min(PAUSE_SECONDS_MIN * (1 << min(self._losses, 8)), PAUSE_SECONDS_MAX)
-            self._losses += 1
-            asyncio.get_running_loop().call_later(pause, self._send, self._call)
+            self._pause = BACKOFF.after(self._pause) or BACKOFF.first
+            asyncio.get_running_loop().call_later(self._pause, self._send, self._call)
             return
         name = f"shard {shard.id}" if shard.descriptor.epoch else "a shard"
         problem = f"{name} cannot be reached at present" if failure is None else f"{name} has stopped: {failure}"
@@ -319,6 +330,28 @@ class ShardClient:
         """Why a shard has stopped that no other node can lead."""
         replica = self.host.find(shard.id)
         return replica.failure if replica is not None and replica.alone else None
+
+    # ---- calls in frames -------------------------------------------------------------------------
+
+    def take_answers(self, answers: Sequence[Returned]) -> None:
+        """Pass on the answers of a frame."""
+        for number, answer in answers:
+            remote = self.unanswered.get(number)
+            if remote is not None and remote.framed:
+                remote.take(decode_error(answer) if isinstance(answer, bytes) else answer)
+
+    def repeat_calls(self, node: NodeId) -> None:
+        """Frames to or from a node may be lost."""
+        for remote in list(self.unanswered.values()):
+            if remote.framed and remote.shard.node == node:
+                remote.take(None)
+
+    def tick(self, seconds: float) -> None:
+        """So much time has passed. Repeat the calls whose frames were lost without a sign."""
+        for remote in list(self.unanswered.values()):
+            remote.silence += seconds
+            if remote.framed and remote.silence >= ANSWER_SECONDS:
+                remote.take(None)
 
     # ---- read indexes that come with timestamps --------------------------------------------------
 

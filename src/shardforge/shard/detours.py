@@ -59,6 +59,14 @@ class Detours:
         """The progress of the direct link."""
         return self._network.progress(node)
 
+    def is_clear(self, node: NodeId) -> bool:
+        """Whether the direct link is in use, and clear."""
+        return node not in self.ways and self._network.is_clear(node)
+
+    def on_broken(self, handler: Callable[[NodeId], None]) -> None:
+        """Set the handler for the end of a direct connection."""
+        self._network.on_broken(handler)
+
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Set the handler for a broken direct link."""
         self._network.on_lost(handler)

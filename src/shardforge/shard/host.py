@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.errors import ConsensusError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.scheduler.waiting import Signal, Tasks
@@ -21,7 +21,7 @@ from shardforge.shard.descriptor import ShardDescriptor, tiles
 from shardforge.shard.detours import Detours
 from shardforge.shard.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.machine import Opened
-from shardforge.shard.peers import Outbox, decode_frame
+from shardforge.shard.peers import Peers
 from shardforge.shard.repair.reopen import Reopener
 from shardforge.shard.repair.salvage import read_everything
 from shardforge.shard.repair.scrub import Scrub
@@ -33,6 +33,7 @@ from shardforge.shard.snapshot.service import States
 from shardforge.shard.snapshot.transfer import SnapshotCounters
 from shardforge.shard.space import NodeSpace
 from shardforge.shard.turns import Turns
+from shardforge.shard.wire import Addressed
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import CacheMemory
@@ -75,6 +76,7 @@ class Host:
         self.node = node
         self.gate = VersionGate()
         self.detours = network = Detours(node, network)
+        self.peers = Peers(network, clock, self.gate, self._on_raft)
         self.counters = LogCounters()
         self.snapshots = SnapshotCounters()
         self.lost: dict[ShardId, DamageError] = {}
@@ -114,7 +116,7 @@ class Host:
             blocking,
             options,
             self.counters,
-            Outbox(network),
+            self.peers,
             Fetch(network, blocking, clock, self.snapshots, Pace(options.snapshot_rate)),
             randomness,
             self._failed,
@@ -126,7 +128,6 @@ class Host:
             CacheMemory(options.cache_bytes),
             Turns(clock),
         )
-        network.on_frame(self._on_frame)
         network.on_lost(self._on_lost)
         States(network, self.find, self.snapshots)
 
@@ -461,14 +462,9 @@ class Host:
         for replica in self._replicas.values():
             replica.lose(node)
 
-    def _on_frame(self, sender: NodeId, frame: bytes) -> None:
-        try:
-            messages = decode_frame(frame)
-        except DatabaseError as error:
-            log.warning("node %d: %s", sender, error)
-            return
+    def _on_raft(self, sender: NodeId, messages: Sequence[Addressed]) -> None:
         for shard, message in messages:
-            replica = self._replicas.get(ShardId(shard))
+            replica = self._replicas.get(shard)
             if replica is not None and message.sender == sender:
                 try:
                     replica.step(message)

@@ -186,7 +186,7 @@ class GroupMember(StateMachine, ABC):
     def _send(self, messages: Sequence[Message]) -> None:
         if any(message.kind is MessageKind.TIMEOUT_NOW for message in messages):
             self._changed()  # the lease is given up with it
-        self._with.outbox.add(self.id, messages)
+        self._with.peers.add(self.id, messages)
 
     def tell_commits(self, node: int = NO_NODE) -> None:
         """Let a member, or all, know now what is committed: it is about to read that, or has to do its part."""

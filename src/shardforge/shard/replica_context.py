@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.consensus import Timing
-from shardforge.shard.peers import Outbox
+from shardforge.shard.peers import Peers
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.snapshot.transfer import PIECE_BYTES
 from shardforge.shard.space import NodeSpace
@@ -61,7 +61,7 @@ class ReplicaContext(NamedTuple):
     blocking: Blocking
     options: ReplicaOptions
     counters: LogCounters
-    outbox: Outbox
+    peers: Peers
     fetch: Fetch
     randomness: random.Random
     on_failure: Callable[[Replica, Exception], None]

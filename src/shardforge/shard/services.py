@@ -59,6 +59,8 @@ class ShardServices:
         """Set while the process is a member."""
         self._tasks = Tasks()
         self.client = ShardClient(host, network, nodes, clock)
+        host.peers.on_answers = self.client.take_answers
+        network.on_broken(self.client.repeat_calls)
         self.authority = authority = Authority(host, clock)
         self.oracle = Oracle(authority, self.client, self._tasks)
         calls = Calls(host.node, network, lambda: self.controller)

@@ -1,18 +1,23 @@
-"""Calls to leaders and their answers as bytes. Only the kinds in these unions can be read."""
+"""Frames, calls to leaders and their answers as bytes. Only the kinds in these unions can be read."""
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias, TypeVar
+from collections.abc import Sequence
+from typing import Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
 from shardforge.errors import NetworkError
 from shardforge.ids import ShardId
+from shardforge.raft.messages import Message
 from shardforge.shard.leader import messages as m
 
 T = TypeVar("T")
+C = TypeVar("C")
+R = TypeVar("R")
 
 METHOD: Final = "shard"
+"""It carries one call that does not go in a frame."""
 
 AnyCall: TypeAlias = (
     m.ReadKeys | m.ScanSpans | m.ScanPastDamage | m.IntentsIn | m.IntentsOn | m.VersionsIn | m.ReadChanges
@@ -34,7 +39,21 @@ AnyAnswer: TypeAlias = (
 Envelope: TypeAlias = tuple[ShardId, int, int, bool, m.Call[m.Answer] | None]
 """The shard, the tenure, the call's number, whether it was sent before, and the call; None follows `Working`."""
 _Envelope: TypeAlias = tuple[ShardId, int, int, bool, AnyCall | None]
+Returned: TypeAlias = tuple[int, AnyAnswer | bytes | None]
+"""A call's number, and its answer or its encoded refusal. None asks for the call again."""
+Addressed: TypeAlias = tuple[ShardId, Message]
 
+
+class Frame(msgspec.Struct, Generic[C, R], frozen=True):
+    """All that one process has for another at the moment. Raft's messages without anything else are a bare list."""
+
+    number: int
+    raft: Sequence[Addressed] = ()
+    calls: Sequence[C] = ()
+    answers: Sequence[R] = ()
+
+
+_FRAMES: Final = msgspec.msgpack.Decoder(Frame[_Envelope, Returned] | list[Addressed])
 CALLS: Final[msgspec.msgpack.Decoder[Envelope]] = msgspec.msgpack.Decoder(_Envelope)
 ANSWERS: Final[msgspec.msgpack.Decoder[m.Answer]] = msgspec.msgpack.Decoder(AnyAnswer)
 encode: Final = msgspec.msgpack.Encoder().encode
@@ -49,3 +68,9 @@ def decode(data: bytes, decoder: msgspec.msgpack.Decoder[T]) -> T:
         return decoder.decode(data)
     except msgspec.MsgspecError as error:
         raise NetworkError(f"a message for a shard cannot be read: {error}") from error
+
+
+def decode_frame(data: bytes) -> Frame[Envelope, Returned]:
+    """The frame in some bytes. Raises NetworkError 08P01."""
+    frame: Frame[Envelope, Returned] | list[Addressed] = decode(data, _FRAMES)
+    return Frame(0, frame) if isinstance(frame, list) else frame

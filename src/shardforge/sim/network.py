@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
@@ -17,7 +17,7 @@ from shardforge.shard.leader import messages
 from shardforge.sim.world import World
 
 RAFT = "raft"
-"""Frames count as messages of this method."""
+"""The Raft messages of a frame count as one parcel of this method."""
 SILENCE_SECONDS = 5.0
 """TCP gives up a connection across a cut after so long."""
 BREAK_SECONDS_MAX = 1.0
@@ -28,7 +28,7 @@ log = logging.getLogger("shardforge.sim")
 
 
 class Parcel(NamedTuple):
-    """A frame, a call or an answer on its way. An answer has the first four fields of its call."""
+    """A frame's Raft messages, a call or an answer on its way. An answer has the first four fields of its call."""
 
     sender: NodeId
     to: NodeId
@@ -40,6 +40,8 @@ class Parcel(NamedTuple):
     """Tells the caller that no answer has come."""
     answer: bytes | None = None
     """The bytes of an answer that is no error."""
+    framed: bool = False
+    """Whether a call or an answer is an item of a frame."""
 
     @property
     def call(self) -> messages.Call[messages.Answer] | None:
@@ -81,6 +83,9 @@ class SimNetwork:
         self._known: set[NodeId] = set()
         self._take: Callable[[NodeId, bytes], None] = lambda _sender, _frame: None
         self._lose: Callable[[NodeId], None] = lambda _node: None
+        self._break: Callable[[NodeId], None] = lambda _node: None
+        self._asked: dict[tuple[NodeId, int], bytes] = {}
+        """The calls that have come in frames, for the parcels of their answers."""
         self._handlers: dict[str, CallHandler] = {}
         self._answering: dict[int, tuple[asyncio.Future[bytes], _Call]] = {}
         """Answers to others that have yet to come, in the order of their calls."""
@@ -95,7 +100,9 @@ class SimNetwork:
         if not self._closed:
             del self._world.networks[self._node]
             for other in self._world.networks.values():
-                asyncio.get_running_loop().call_later(self._world.delay(), other._broken, self._node)
+                asyncio.get_running_loop().call_later(self._world.delay(), other._lost, self._node)
+            for node in sorted(self._known):
+                self._break(node)
         answering, self._answering = self._answering, {}
         for answer, call in answering.values():
             answer.cancel()
@@ -121,13 +128,27 @@ class SimNetwork:
         """Set the handler for frames."""
         self._take = handler
 
+    def is_clear(self, node: NodeId) -> bool:
+        """Whether each side can have a connection to the other. A cut is silent, so it does not show here."""
+        other, ways = self._world.networks.get(node), ((self._node, node), (node, self._node))
+        known = other is not None and node in self._known and self._node in other._known
+        return known and not self._closed and self._world.blocked.isdisjoint(ways)
+
+    def on_broken(self, handler: Callable[[NodeId], None]) -> None:
+        """Set the handler for a connection that has ended."""
+        self._break = handler
+
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Set the handler for a broken connection from a node."""
         self._lose = handler
 
-    def _broken(self, node: NodeId) -> None:
+    def _lost(self, node: NodeId) -> None:
         if not self._closed and (node, self._node) not in self._world.cut | self._world.blocked:
             self._when_awake(partial(self._lose, node))
+            self._broken(node)
+
+    def _broken(self, node: NodeId) -> None:
+        self._when_awake(partial(self._break, node))
 
     def serve(self, method: str, handler: CallHandler) -> None:
         """Set the handler for calls of a method."""
@@ -136,31 +157,86 @@ class SimNetwork:
     # ---- frames ----------------------------------------------------------------------------------
 
     def send(self, node: NodeId, frame: bytes) -> None:
-        """Send a frame, once or twice."""
-        world = self._world
+        """Send a frame, once or twice, without the items that a scene takes out of it."""
+        world, loop = self._world, asyncio.get_running_loop()
         if self._closed or node not in self._known:
             return
-        copies = 1
-        if world.weather.duplicates and world.random.random() < world.weather.duplicates:
-            copies = 2
-        for _ in range(copies):
-            self._post(Parcel(self._node, node, RAFT, frame, False, partial(self._deliver, node, frame), lambda: None))
+        whole = wire.decode_frame(frame)
+        rest = wire.Frame(
+            whole.number,
+            whole.raft if whole.raft and self._passes(self._raft_parcel(node, whole.raft)) else (),
+            [one for one in whole.calls if self._passes(self._call_parcel(node, one))],
+            [one for one in whole.answers if self._passes(self._answer_parcel(node, one))],
+        )
+        late_seconds = self._lateness() if rest.calls or rest.answers else 0.0
+        if late_seconds:
+            self._break_after(world.delay(), node)
+        twice = world.weather.duplicates and world.random.random() < world.weather.duplicates
+        for _ in range(2 if twice else 1):
+            loop.call_later(late_seconds + world.delay(), self._deliver, node, rest)
+
+    def _raft_parcel(self, node: NodeId, raft: Sequence[wire.Addressed]) -> Parcel:
+        deliver = partial(self._deliver, node, wire.Frame(0, raft))
+        return Parcel(self._node, node, RAFT, wire.encode(raft), False, deliver, lambda: None)
+
+    def _call_parcel(self, node: NodeId, envelope: wire.Envelope) -> Parcel:
+        number = envelope[2]
+        deliver = partial(self._deliver, node, wire.Frame(-number, calls=[envelope]))
+        time_out = partial(self._time_out, self._node, node, number)
+        return Parcel(self._node, node, wire.METHOD, wire.encode(envelope), False, deliver, time_out, None, True)
+
+    def _answer_parcel(self, node: NodeId, returned: wire.Returned) -> Parcel:
+        number, answer = returned
+        deliver = partial(self._deliver, node, wire.Frame(0, answers=[returned]))
+        time_out = partial(self._time_out, node, self._node, number)
+        data = None if isinstance(answer, bytes) else wire.encode(answer)
+        return Parcel(node, self._node, wire.METHOD, self._asked[node, number], True, deliver, time_out, data, True)
+
+    def _time_out(self, caller: NodeId, called: NodeId, number: int) -> None:
+        """Let a caller take one call of a frame for lost."""
+        if (network := self._world.networks.get(caller)) is not None:
+            network._when_awake(partial(network._receive, called, wire.Frame(0, answers=[(number, None)])))
+
+    def _passes(self, parcel: Parcel) -> bool:
+        self._world.watch(parcel)
+        return not self._world.intercept(parcel)
 
     def _post(self, parcel: Parcel, late_seconds: float = 0.0) -> None:
-        world = self._world
-        world.watch(parcel)
-        if not world.intercept(parcel):
-            asyncio.get_running_loop().call_later(late_seconds + world.delay(), parcel.deliver)
+        if self._passes(parcel):
+            asyncio.get_running_loop().call_later(late_seconds + self._world.delay(), parcel.deliver)
 
-    def _deliver(self, node: NodeId, frame: bytes) -> None:
-        to = self._reached(node)
-        if to is not None and (self._node, node) not in self._world.blocked:
+    def _lateness(self) -> float:
+        """By how many seconds a message outlives its connection; mostly 0."""
+        chance, share = self._world.random, self._world.weather.late
+        return chance.uniform(0, chance.choice(LATE_SECONDS_MAX)) if share and chance.random() < share else 0.0
+
+    def _deliver(self, node: NodeId, frame: wire.Frame[Any, Any]) -> None:
+        to, blocked = self._reached(node), (self._node, node) in self._world.blocked
+        if to is not None and not blocked:
             to._when_awake(partial(to._receive, self._node, frame))
+        elif frame.calls or frame.answers:
+            self._break_after(self._noticed_after(silent=blocked or (self._node, node) in self._world.cut), node)
 
-    def _receive(self, sender: NodeId, frame: bytes) -> None:
+    def _break_after(self, seconds: float, node: NodeId) -> None:
+        """Both ends learn that the connection to a node has ended."""
+        asyncio.get_running_loop().call_later(seconds, self._broken, node)
+        if (other := self._world.networks.get(node)) is not None:
+            asyncio.get_running_loop().call_later(seconds, other._broken, self._node)
+
+    def _noticed_after(self, *, silent: bool) -> float:
+        """The seconds after which TCP would tell of a loss."""
+        world = self._world
+        if silent:
+            return SILENCE_SECONDS
+        return world.random.uniform(0, BREAK_SECONDS_MAX) if world.weather.loss else world.delay()
+
+    def _receive(self, sender: NodeId, frame: wire.Frame[Any, Any]) -> None:
+        for envelope in frame.calls:
+            self._asked[sender, envelope[2]] = wire.encode(envelope)
+        data = wire.encode(frame)
         self._world.deliveries += 1
-        self._world.note(b"%d>%d %s" % (sender, self._node, frame))
-        self._take(sender, frame)
+        self._world.note(b"%d>%d %s" % (sender, self._node, data))
+        self._take(sender, data)
 
     def _reached(self, node: NodeId) -> SimNetwork | None:
         """The other node's network, if something that we sent comes through to it."""
@@ -190,10 +266,8 @@ class SimNetwork:
         if self._closed or node not in self._known:
             return refused(NetworkError(f"the address of node {node} is not known", "08006"))
         loop, world = asyncio.get_running_loop(), self._world
-        call, late_seconds = _Call(self, node, method, body, loop.create_future()), 0.0
-        if world.weather.late and world.random.random() < world.weather.late:
-            seconds, late_seconds = world.delay(), world.random.uniform(0, world.random.choice(LATE_SECONDS_MAX))
-        timer = loop.call_later(seconds, call.time_out)
+        call, late_seconds = _Call(self, node, method, body, loop.create_future()), self._lateness()
+        timer = loop.call_later(world.delay() if late_seconds else seconds, call.time_out)
         call.answer.add_done_callback(lambda _: timer.cancel())
         self._post(call.parcel(partial(self._ask, call, world.networks.get(node)), is_answer=False), late_seconds)
         return call.answer
@@ -208,11 +282,8 @@ class SimNetwork:
     def _miss(self, call: _Call, sender: NodeId, to: NodeId) -> None:
         """A call or its answer is lost, and the caller learns of it as soon as TCP would."""
         world = self._world
-        if (sender, to) in world.cut or (call.asker._node, call.to) in world.blocked:
-            seconds = SILENCE_SECONDS
-        else:
-            seconds = world.random.uniform(0, BREAK_SECONDS_MAX) if world.weather.loss else world.delay()
-        asyncio.get_running_loop().call_later(seconds, call.time_out)
+        silent = (sender, to) in world.cut or (call.asker._node, call.to) in world.blocked
+        asyncio.get_running_loop().call_later(self._noticed_after(silent=silent), call.time_out)
 
     def _answer(self, call: _Call) -> None:
         handler = self._handlers.get(call.method)

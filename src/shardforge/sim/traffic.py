@@ -1,8 +1,8 @@
 """Counts the messages of a large cluster without faults, to show which process would be its limit.
 
 The replicas are spread from the start. Every node has the same clients, which choose their rows evenly from all shards.
-A message counts for its sender and for its receiver. A call and its answer are two messages. A Raft frame is one,
-however many groups it serves.
+A message counts for its sender and for its receiver. A call and its answer are two messages. The Raft messages of
+one frame are one, however many groups they serve.
 """
 
 from __future__ import annotations

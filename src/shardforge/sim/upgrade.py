@@ -18,7 +18,7 @@ import msgspec
 from shardforge.node.agent import NodeAgent
 from shardforge.raft.messages import EntryKind
 from shardforge.shard import command, previous, wire
-from shardforge.shard.peers import decode_frame
+from shardforge.shard.wire import decode_frame
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.network import RAFT, Parcel
 from shardforge.sim.world import World
@@ -103,12 +103,12 @@ def form_of(family: str, kind: type[msgspec.Struct]) -> str:
 
 def _forms_in(parcel: Parcel) -> Iterator[str]:
     if parcel.method == RAFT:
-        for _, message in decode_frame(parcel.body):
+        for _, message in decode_frame(parcel.body).raft:
             for entry in message.entries:
                 if entry.kind is EntryKind.NORMAL and entry.data:
                     yield from _commands_in(command.decode(entry.data))
         return
-    yield f"method {parcel.method}"
+    yield "a call in a frame" if parcel.framed else f"method {parcel.method}"
     if (call := parcel.call) is not None:
         yield form_of("call", type(call))
         if parcel.answer is not None:

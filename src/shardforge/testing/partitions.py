@@ -43,6 +43,10 @@ class CuttableNetwork(PeerNetwork):
         if not self._cuts.apart(self.node, node):
             super().send(node, frame)
 
+    def is_clear(self, node: NodeId) -> bool:
+        """No frame passes a cut."""
+        return not self._cuts.apart(self.node, node) and super().is_clear(node)
+
     def take_frame(self, node: NodeId, frame: bytes) -> None:
         """Take a frame, unless there is a cut by now."""
         if not self._cuts.apart(self.node, node):

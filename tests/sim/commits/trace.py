@@ -21,7 +21,7 @@ from shardforge.rpc.calls import unpack
 from shardforge.shard import command, wire
 from shardforge.shard.leader.messages import Allocate, Renew
 from shardforge.shard.leader.reclaim import LOCK_RECLAIM
-from shardforge.shard.peers import decode_frame
+from shardforge.shard.wire import decode_frame
 from shardforge.sim.network import RAFT, Parcel
 from shardforge.sql.execute.row_reader import RowReader
 from tests.sim.commit_scenes import CLIENT, Stage, moment
@@ -109,7 +109,7 @@ class Trace:
             self._note(parcel.sender, parcel.to, f"  {parcel.sender} -> {parcel.to} ", *parts)
 
     def _new_entries(self, parcel: Parcel) -> Iterator[tuple[int, list[command.Command]]]:
-        for shard, message in decode_frame(parcel.body):
+        for shard, message in decode_frame(parcel.body).raft:
             for entry in message.entries:
                 name = shard, entry.term, entry.index
                 if shard != META_SHARD and entry.kind is EntryKind.NORMAL and entry.data and name not in self._entries:

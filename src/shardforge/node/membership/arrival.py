@@ -22,10 +22,10 @@ from shardforge.ports import Clock
 from shardforge.rpc.calls import pack
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.opening import Standing
-from shardforge.server.peer.outgoing import PAUSE_SECONDS_MAX
+from shardforge.server.peer.outgoing import BACKOFF as REDIALLING
 from shardforge.storage.layout import NodeIdentity
 
-CALLERS_SECONDS: Final = PAUSE_SECONDS_MAX + 0.15
+CALLERS_SECONDS: Final = REDIALLING.longest + 0.15
 GREETING_SECONDS: Final = 0.05
 """Connections that have waited for the start get so long to say whose they are."""
 

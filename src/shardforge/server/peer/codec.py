@@ -1,4 +1,4 @@
-"""How nodes introduce themselves, and errors as bytes. PURE.
+"""How nodes introduce themselves, or refuse each other. PURE.
 
 A connection begins with `MAGIC` and a byte that says whether TLS follows. After that everything is a frame, and the
 first one is a HELLO. Bytes that are not this raise NetworkError 08P01.
@@ -17,13 +17,10 @@ import hmac
 import msgspec
 
 from shardforge.errors import (
-    ConsensusError,
     DatabaseError,
     NetworkError,
-    QueryError,
-    StorageError,
-    TransactionError,
 )
+from shardforge.rpc.refusals import decode_error, encode_error
 from shardforge.server.peer.frames import HELLO, REFUSAL, Frame, frame, malformed
 from shardforge.versions import NEWEST, OLDEST, ClusterVersion
 
@@ -40,9 +37,6 @@ HIGHEST_VERSION = int(NEWEST)
 
 HELLO_BYTES_MAX = 64 * 1024
 """More than this is not read from a node that has not said who it is."""
-
-
-# ---- who is there ------------------------------------------------------------------------------------
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
@@ -112,49 +106,6 @@ def read_hello(payload: bytes) -> Hello:
     if not 0 <= hello.node < 1 << 16 or not 0 <= hello.lowest <= hello.highest:
         raise malformed("a hello of an impossible node")
     return hello
-
-
-# ---- errors ------------------------------------------------------------------------------------------
-
-_FAMILIES: dict[str, type[DatabaseError]] = {
-    "consensus": ConsensusError,
-    "storage": StorageError,
-    "query": QueryError,
-    "network": NetworkError,
-    "transaction": TransactionError,
-}
-
-
-class _Fields(msgspec.Struct, frozen=True, array_like=True):
-    family: str
-    sqlstate: str
-    message: str
-    detail: str
-    hint: str
-
-
-_fields_decoder = msgspec.msgpack.Decoder(_Fields)
-
-
-def encode_error(error: DatabaseError) -> bytes:
-    """An error's family and fields."""
-    family = next((name for name, kind in _FAMILIES.items() if isinstance(error, kind)), "")
-    fields = (family, error.sqlstate, error.message, error.detail, error.hint)
-    return _encoder.encode(tuple(_text(field) for field in fields))
-
-
-def _text(value: str) -> str:
-    return value.encode("utf-8", "replace").decode()  # a lone surrogate has no bytes
-
-
-def decode_error(data: bytes) -> DatabaseError:
-    """The error of those fields; of no family when this version does not know it. Raises NetworkError 08P01."""
-    try:
-        fields = _fields_decoder.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise malformed(f"an error: {error}") from None
-    family = _FAMILIES.get(fields.family, DatabaseError)
-    return family(fields.message, fields.sqlstate, detail=fields.detail, hint=fields.hint)
 
 
 def refusal_frame(error: DatabaseError) -> bytes:

@@ -15,9 +15,10 @@ from typing import cast
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CallHandler
+from shardforge.rpc.refusals import encode_error
 from shardforge.scheduler.sliced import gathered
 from shardforge.server.peer import frames
-from shardforge.server.peer.codec import HELLO_BYTES_MAX, encode_error
+from shardforge.server.peer.codec import HELLO_BYTES_MAX
 from shardforge.server.peer.frames import FrameReader
 from shardforge.server.peer.large_frames import Frames, join_large
 from shardforge.server.peer.opening import Standing

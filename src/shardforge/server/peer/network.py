@@ -15,14 +15,14 @@ import asyncio
 import logging
 import random
 from collections import deque
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Callable
 
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import split_address
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler, refused
+from shardforge.scheduler.waiting import Tasks, cancel_all
 from shardforge.server.peer import codec
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.incoming import Handlers, Incoming, StrangerHandler, unknown
@@ -82,8 +82,9 @@ class PeerNetwork:
         self._strangers: set[Incoming] = set()
         self._handlers = Handlers()
         self._take: Callable[[NodeId, bytes], None] | None = None
+        self._break: Callable[[NodeId], None] = lambda node: None
         self._lose: Callable[[NodeId], None] = lambda node: None
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._closed = False
 
     def use_key(self, key: ClusterKey) -> None:
@@ -104,6 +105,7 @@ class PeerNetwork:
                 peer.set_address(address)
         elif node != self.node and not self._closed:
             self._peers[node] = Peer(node, address, self._dial, self._random, self._queue_bytes_max)
+            self._peers[node].on_broken = lambda: self._break(node)
 
     def forget(self, node: NodeId) -> None:
         """Close what is open to a node that left."""
@@ -149,6 +151,14 @@ class PeerNetwork:
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Set the handler of the frames that arrive."""
         self._take = handler
+
+    def is_clear(self, node: NodeId) -> bool:
+        """Whether both connections with a node are there, and ours takes more bytes."""
+        return node in self._incoming and node in self._peers and self._peers[node].writable
+
+    def on_broken(self, handler: Callable[[NodeId], None]) -> None:
+        """Set the handler that is told when either connection with a node has ended."""
+        self._break = handler
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
         """Set the handler that is told when the connection from a node has broken."""
@@ -240,10 +250,8 @@ class PeerNetwork:
             self.forget(node)
         for link in [*self._incoming.values(), *self._strangers]:
             link.transport.abort()
-        under_way: list[asyncio.Future[Any]] = [*self._tasks, *self._handlers.waiting]
-        for one in under_way:
-            one.cancel()
-        await asyncio.gather(*under_way, return_exceptions=True)
+        await self._tasks.stop()
+        await cancel_all(self._handlers.waiting)
 
     # ---- dialling --------------------------------------------------------------------------------
 
@@ -274,7 +282,7 @@ class PeerNetwork:
 
     def accept(self) -> asyncio.Protocol:
         """The protocol for a connection that another node opens; its first byte is the magic's."""
-        return Handshake(lambda handshake: self.spawn(self._greet(handshake)))
+        return Handshake(lambda handshake: self._tasks.spawn(self._greet(handshake)))
 
     async def _greet(self, handshake: Handshake) -> None:
         making: list[Callable[[], asyncio.Protocol]] = []
@@ -350,19 +358,10 @@ class PeerNetwork:
         if self._take is not None:
             self._take(node, frame)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run in the background, until it ends or the network is closed."""
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._ended)
-
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and task.exception() is not None:
-            log.error("work for another node ended on an internal error", exc_info=task.exception())
-
     def _link_lost(self, link: Incoming) -> None:
         """A connection has ended."""
+        if link not in self._strangers:
+            self._break(link.node)
         self._strangers.discard(link)
         if self._incoming.get(link.node) is link:
             del self._incoming[link.node]

@@ -58,7 +58,7 @@ class Dialled(NamedTuple):
 class Handshake(asyncio.Protocol):
     """Reads a connection's opening piece by piece."""
 
-    def __init__(self, opened: Callable[[Handshake], None] | None = None) -> None:
+    def __init__(self, opened: Callable[[Handshake], object] | None = None) -> None:
         self.transport: asyncio.Transport
         self._opened = opened
         self._unread = bytearray()

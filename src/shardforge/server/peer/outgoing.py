@@ -1,8 +1,8 @@
 """Everything this node says to one other: one connection, dialled when there is something to say.
 
-Frames wait in a queue of bounded size, out of which the oldest fall; what waits goes out in one write a pass of the
-event loop. When the other node cannot be reached, what waits is dropped: frames are lost, calls fail. Then it is
-dialled again after a pause that doubles up to half a second, and at once when the other node dials us.
+A frame is written at once, or waits in a bounded queue out of which the oldest fall. The calls of one pass of the event
+loop share a write. When the other node cannot be reached, what waits is dropped: frames are lost, calls fail. Then
+it is dialled again after a pause that doubles up to half a second, and at once when the other node dials us.
 """
 
 from __future__ import annotations
@@ -17,27 +17,22 @@ from typing import cast
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
+from shardforge.rpc.refusals import decode_error
+from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.sliced import gathered
+from shardforge.scheduler.waiting import Signal
 from shardforge.server.peer import frames
-from shardforge.server.peer.codec import decode_error
 from shardforge.server.peer.frames import FrameReader
 from shardforge.server.peer.large_frames import Frames, join_large
 from shardforge.server.peer.opening import Handshake
 from shardforge.server.peer.unanswered import Unanswered, UnansweredCalls
 
 QUEUE_BYTES_MAX = 32 * 1024 * 1024
-PAUSE_SECONDS_MIN = 0.02
-PAUSE_SECONDS_MAX = 0.5
+BACKOFF = Backoff(0.02, 0.5)
 WRITE_BYTES_HIGH = 1024 * 1024
 """The transport may hold so much before we keep the rest in our own queue, where it can be dropped."""
 
 log = logging.getLogger("shardforge.peer")
-
-
-def settle(future: asyncio.Future[None]) -> None:
-    """Wake who waits for it, once."""
-    if not future.done():
-        future.set_result(None)
 
 
 class _Link(asyncio.Protocol):
@@ -114,6 +109,7 @@ class Peer:
         """How often bytes were seen to arrive, or to leave the transport."""
         self.failure: DatabaseError | None = None
         """Why the last attempt to reach it failed; None while it is not known to be out of reach."""
+        self.on_broken: Callable[[], None] = lambda: None
         self._dial = dial
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
@@ -127,14 +123,19 @@ class Peer:
         self._link: _Link | None = None
         self._flush_comes = False
         self._dialling: asyncio.Task[None] | None = None
-        self._pause = PAUSE_SECONDS_MIN
-        self._nap: asyncio.Future[None] | None = None
+        self._pause = BACKOFF.first
+        self._hurried = Signal()
         self._closed = False
 
     @property
     def connected(self) -> bool:
         """Whether there is a connection to it."""
         return self._link is not None
+
+    @property
+    def writable(self) -> bool:
+        """Whether a frame would be written at once."""
+        return self._link is not None and self._link.writable and not self._link.transport.is_closing()
 
     def progress(self) -> int:
         """`moves` as of now. A call may wait for long behind a large one, though the connection works."""
@@ -154,7 +155,10 @@ class Peer:
             _, oldest = self._frames.popleft()
             self._frame_bytes -= len(oldest)
             self.frames_dropped += 1
-        self._wake()
+        if self.writable:
+            self.flush()
+        else:
+            self._wake()
 
     def call(self, method: str, body: bytes, seconds: float) -> asyncio.Future[bytes]:
         """The node's answer; a DatabaseError when it refuses, or says nothing for so long."""
@@ -179,9 +183,8 @@ class Peer:
 
     def hurry(self) -> None:
         """The node has just dialled us, so it is there: dial again without a pause."""
-        self._pause = PAUSE_SECONDS_MIN
-        if self._nap is not None:
-            settle(self._nap)
+        self._pause = BACKOFF.first
+        self._hurried.send()
 
     def close(self) -> None:
         """End the connection, and fail what waits."""
@@ -237,16 +240,12 @@ class Peer:
             else:
                 if self.failure is not None:
                     log.info("node %d is reached again at %s", self.node, address)
-                self.failure, self._pause, self._link = None, PAUSE_SECONDS_MIN, link
+                self.failure, self._pause, self._link = None, BACKOFF.first, link
                 self.links += 1
                 self.flush()
                 return
-            self._nap = asyncio.get_running_loop().create_future()
-            timer = asyncio.get_running_loop().call_later(self._pause * self._random.uniform(0.5, 1), settle, self._nap)
-            self._pause = min(self._pause * 2, PAUSE_SECONDS_MAX)
-            await self._nap
-            timer.cancel()
-            self._nap = None
+            pause, self._pause = self._pause, BACKOFF.after(self._pause)
+            await self._hurried.wait(pause * self._random.uniform(0.5, 1))
             if not self._frames and not self._calls:
                 return
 
@@ -293,6 +292,7 @@ class Peer:
         self._calls.clear()
         self._call_bytes = 0
         self._unanswered.fail(error)
+        self.on_broken()
 
     def _problem(self) -> str:
         return "" if self.failure is None else self.failure.message

@@ -2,17 +2,20 @@
 
 A call may wait for a lock for hours, and its caller has to tell that from a lost message. So a call that takes a second
 is answered with `Working`, and goes on. The caller asks again by its number. A copy of a running call joins it.
+An answer goes back as its call has come: in a frame, or alone.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+import logging
+from collections.abc import Awaitable, Sequence
 from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Network
+from shardforge.rpc.refusals import encode_error
 from shardforge.scheduler.waiting import settle
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.messages import (
@@ -24,7 +27,8 @@ from shardforge.shard.leader.messages import (
     ScanSpans,
     TxnCall,
 )
-from shardforge.shard.replies import Later
+from shardforge.shard.peers import Peers
+from shardforge.shard.replies import Later, internal_error
 from shardforge.shard.wire import CALLS, METHOD, MOVED, WORKING, Envelope, decode, encode
 
 PATIENCE_TICKS: Final = 4
@@ -34,6 +38,8 @@ KEPT_TICKS: Final = 60
 UNKNOWN: Final = b""
 """No call has the number that was asked for, so the caller sends its call again."""
 
+log = logging.getLogger("shardforge.shard")
+
 
 class _Running:
     """A call whose answer has not left yet."""
@@ -42,7 +48,10 @@ class _Running:
         self.inbox = inbox
         self.sender = sender
         self.number = number
+        self.framed = False
+        """Whether a copy waits that has come in a frame."""
         self.waiters: list[asyncio.Future[bytes]] = []
+        """The copies that have come alone."""
         self.outcome: bytes | DatabaseError | None = None
         self.ticks = 0
         inbox.running[sender, number] = self
@@ -57,7 +66,8 @@ class _Running:
 
     def tell(self, outcome: bytes | DatabaseError) -> bool:
         """Answer the copies that wait. False: none has got this."""
-        told = bool(self.waiters)
+        told = (self.framed and self.inbox.try_answer(self.sender, self.number, outcome)) or bool(self.waiters)
+        self.framed = False
         while self.waiters:
             waiter = self.waiters.pop()
             if isinstance(outcome, bytes):
@@ -70,10 +80,30 @@ class _Running:
 class Inbox:
     """Passes calls to the tenures that they name, and keeps those that have to wait."""
 
-    def __init__(self, led: dict[ShardId, Leader], network: Network) -> None:
+    def __init__(self, led: dict[ShardId, Leader], network: Network, peers: Peers) -> None:
         self.running: dict[tuple[int, int], _Running] = {}
         self._led = led
+        self._peers = peers
+        peers.on_calls = self._on_calls
         network.serve(METHOD, self._on_call)
+
+    def _on_calls(self, sender: NodeId, envelopes: Sequence[Envelope]) -> None:
+        for envelope in envelopes:
+            try:
+                found = self._begin(sender, envelope)
+            except Exception:  # the other calls of the frame go on
+                log.exception("a call of node %d has ended on an internal error", sender)
+                found = internal_error()
+            if isinstance(found, _Running):
+                found.framed = True
+                found.deliver()
+            elif not self.try_answer(sender, envelope[2], found):
+                _Running(self, sender, envelope[2]).outcome = found
+
+    def try_answer(self, sender: NodeId, number: int, outcome: bytes | DatabaseError) -> bool:
+        """Answer in a frame. False: the outcome has to be kept until its caller fetches it."""
+        answer = outcome if isinstance(outcome, bytes) else encode(encode_error(outcome))
+        return self._peers.try_answer(sender, number, answer)
 
     def _on_call(self, sender: NodeId, body: bytes) -> bytes | Awaitable[bytes]:
         found = self._begin(sender, decode(body, CALLS))

@@ -66,7 +66,7 @@ class Leaders:
         """Reclaims that a process has missed, and commits that were aborted for its silence."""
         self.orphans_resolved = 0
         self._tasks = Tasks()
-        self._inbox = Inbox(self.led, client.network)
+        self._inbox = Inbox(self.led, client.network, self.host.peers)
         self._orphans: dict[ShardId, Orphans] = {}
         self._former: dict[ShardId, NodeId] = {}
         """The other node that has last led each shard."""
@@ -256,6 +256,7 @@ class Leaders:
         while True:
             await self.clock.sleep(orphans.LOOK_SECONDS)
             self._inbox.tick()
+            self.client.tick(orphans.LOOK_SECONDS)
             for watch in list(self._orphans.values()):
                 watch.look()
 

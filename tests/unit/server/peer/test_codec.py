@@ -17,6 +17,7 @@ from shardforge.errors import (
     StorageError,
     TransactionError,
 )
+from shardforge.rpc.refusals import decode_error, encode_error
 from shardforge.server.peer import codec, frames, large_frames
 
 KINDS = st.sampled_from([frames.FRAME, frames.CALL, frames.ANSWER, frames.ERROR, frames.HELLO])
@@ -87,7 +88,7 @@ def test_random_bytes_are_refused_or_wait_for_more(chunks: list[bytes]) -> None:
 
 @given(st.binary(max_size=200))
 def test_hostile_payloads_are_refused(payload: bytes) -> None:
-    for read in (codec.read_hello, frames.read_call, frames.read_answer, codec.decode_error):
+    for read in (codec.read_hello, frames.read_call, frames.read_answer, decode_error):
         with contextlib.suppress(NetworkError):
             read(payload)
 
@@ -118,14 +119,14 @@ def test_call_round_trip(call_id: int, method: bytes, body: bytes) -> None:
     TEXT,
 )
 def test_error_round_trip(family: type[DatabaseError], message: str, detail: str, hint: str) -> None:
-    error = codec.decode_error(codec.encode_error(family(message, "22012", detail=detail, hint=hint)))
+    error = decode_error(encode_error(family(message, "22012", detail=detail, hint=hint)))
     assert type(error) is family
     fields = (error.message, error.sqlstate, error.detail, error.hint)
     assert fields == (message, "22012", detail, hint)
 
 
 def test_an_error_with_a_lone_surrogate_is_sent() -> None:
-    assert codec.decode_error(codec.encode_error(QueryError("a\ud800b"))).message == "a?b"
+    assert decode_error(encode_error(QueryError("a\ud800b"))).message == "a?b"
 
 
 @pytest.mark.parametrize(

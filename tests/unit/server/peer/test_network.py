@@ -12,6 +12,7 @@ import pytest
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
+from shardforge.rpc.retry import Backoff
 from shardforge.server.peer import codec, frames, incoming, outgoing
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.opening import Standing, dial
@@ -45,6 +46,23 @@ async def test_frames_keep_their_order_both_ways(loop: str) -> None:
         assert one.network.connected(TWO)
         assert one.network.frames_dropped == 0
         assert (one.network.frames_sent, two.network.frames_received) == (2001, 2000)
+
+
+async def test_a_link_is_clear_with_both_connections_and_both_ends_hear_of_a_break(loop: str) -> None:
+    async with members(1, 2) as [one, two]:
+        broken: list[NodeId] = []
+        one.network.on_broken(broken.append)
+        two.network.on_broken(broken.append)
+        for sender, receiver in ((one, two), (two, one)):
+            assert not one.network.is_clear(TWO)
+            sender.network.send(receiver.network.node, b"frame")
+            await receiver.frames.get()
+        assert one.network.is_clear(TWO)
+        assert not broken
+        two.network._incoming[ONE].transport.abort()
+        await until(lambda: set(broken) == {ONE, TWO})
+        assert not one.network.is_clear(TWO)
+        assert not two.network.is_clear(ONE)
 
 
 async def test_calls_are_answered_with_bodies_or_errors(loop: str) -> None:
@@ -110,8 +128,7 @@ async def test_a_call_without_an_answer_ends_in_time_and_with_the_connection(loo
 async def test_a_node_that_comes_back_is_found_at_once_when_it_dials(
     loop: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outgoing, "PAUSE_SECONDS_MIN", 3600.0)  # whoever sleeps, sleeps for the whole test
-    monkeypatch.setattr(outgoing, "PAUSE_SECONDS_MAX", 3600.0)
+    monkeypatch.setattr(outgoing, "BACKOFF", Backoff(3600.0, 3600.0))  # whoever sleeps, sleeps for the whole test
 
     async with members(1, 2) as [one, two]:
         one.network.send(TWO, b"a")
@@ -182,18 +199,16 @@ class Counting(asyncio.Transport):
         self._transport.abort()
 
 
-async def test_one_turn_is_one_write(loop: str) -> None:
+async def test_a_frame_is_written_at_once(loop: str) -> None:
     async with members(1, 2) as [one, two]:
         one.network.send(TWO, b"first")
         await two.frames.get()
         link = one.network._peers[TWO]._link
         assert link is not None
         link.transport = counting = Counting(link.transport)
-        for number in range(50):
-            one.network.send(TWO, b"%d" % number)
-        for number in range(50):
-            assert await two.frames.get() == (1, b"%d" % number)
+        one.network.send(TWO, b"second")
         assert len(counting.writes) == 1
+        assert await two.frames.get() == (1, b"second")
 
 
 async def test_calls_that_need_not_wait_cost_no_task_and_no_timer_and_share_their_writes(
@@ -225,6 +240,7 @@ async def test_calls_that_need_not_wait_cost_no_task_and_no_timer_and_share_thei
         calls = [one.network.call(TWO, "double", b"%d" % number) for number in range(500)]
         assert [await call for call in calls] == [b"%d%d" % (number, number) for number in range(500)]
         running.set_task_factory(None)
+        monkeypatch.undo()
         assert (len(tasks), len(timers), len(questions.writes), len(answers.writes)) == (0, 0, 1, 1)
 
 
