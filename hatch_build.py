@@ -37,7 +37,9 @@ COMPILED: Final = {
     "scheduler": "keytables sliced slices waiting yielding",
     "server": "begun formats sessions statement_log",
     "server.peer": "frames incoming outgoing unanswered",
-    "server.pgwire": "backend connection conversation extended flow frontend output row_writer rows statement_timer",
+    "server.pgwire": (
+        "backend connection conversation extended flow frontend output row_writer rows simple statement_timer"
+    ),
     "shard": (
         "application client consensus flushing lease log machine member peers proposals reader replica replies router "
         "turns weights"
@@ -62,7 +64,7 @@ COMPILED: Final = {
     "sql.functions.json": "writers",
     "sql.parse": "constants",
     "sql.routines": "assignment calls conversion fragments frame statements triggers",
-    "sql.session": "instance names outcome process session state",
+    "sql.session": "instance names outcome parked parked_rows process session state",
     "sql.session.commands": "dispatch",
     "sql.session.plan_cache": "cache dependencies lookup prepared templates",
     "sql.session.replication": "order pgoutput tables",

@@ -19,6 +19,7 @@ from shardforge.sql.ddl import databases
 from shardforge.sql.ddl.tables import partition_changes
 from shardforge.sql.execute.context import Run
 from shardforge.sql.routines.calls import Routines
+from shardforge.sql.session.parked_rows import ParkedChange, ParkedRead
 from shardforge.sql.session.plan_cache import shared_plans
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.state import SessionState
@@ -284,11 +285,11 @@ MUTANTS = {
     ),
     "a row that was waited for is read by the old plan": (
         ddl_commits_while_one_row_is_asked_for,
-        (Session._run_by_key, "rows=rows) if self.is_current(prepared) else None", "rows=rows)"),
+        (ParkedRead.try_finish, "not self._plan_stands() or ", ""),
     ),
     "a row that was waited for is changed by the old plan": (
         a_change_of_one_row_waits_for_ddl,
-        (Session._run_by_key, "params) if self.is_current(prepared) else None", "params)"),
+        (ParkedChange.try_finish, " or not self._plan_stands()", ""),
     ),
     "foreign keys are checked beside ATTACH": (
         a_key_is_checked_while_its_row_moves,
@@ -296,7 +297,7 @@ MUTANTS = {
     ),
     "row locks overlook the mark": (
         a_change_of_one_row_waits_for_ddl,
-        (Transaction.settle_locks, "await self.definitions.catch_up()", "pass"),
+        (ParkedChange._plan_stands, "not session.instance.catalog.is_marked() and ", ""),
     ),
     "a statement begins again with its old plan": (
         changes_wait_for_a_row_that_moves,

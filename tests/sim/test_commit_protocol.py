@@ -27,6 +27,7 @@ from shardforge.shard.oracle import client
 from shardforge.shard.replica import Replica
 from shardforge.shard.split import Division
 from shardforge.sql.execute.constraints.referring_rows import ReferringRows
+from shardforge.sql.session.session import Session
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.records import SpentRecords
@@ -152,6 +153,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "lost locks taken again": (
         scenes.a_parent_gets_a_child_while_its_delete_has_no_lock,
         patch.object(Transaction, "commit", _commit_if_unchanged),
+        patch.object(Session, "park_commit", lambda _: None),
     ),
     "stronger locks forget the weaker": (
         scenes.a_lost_lock_is_made_stronger,
@@ -170,7 +172,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "late locks accepted": (
         scenes.a_grant_comes_after_the_next_reclaim,
         mutated(Shard.retire, "remote.moved()", "pass"),
-        mutated(RowLocks.take, " and not shard.retired", ""),
+        mutated(RowLocks.accept, "None if shard.retired else ", ""),
     ),
     # A lock has no number of its own: its transaction numbers the calls that take and return it.
     "locks have no number": (

@@ -12,6 +12,7 @@ from shardforge.shard.leader.leader import lost_locks
 from shardforge.shard.leader.messages import OnePhaseCommit
 from shardforge.sim.driver import message
 from shardforge.sql.session.repetition import REPETITIONS_MAX
+from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.transaction import Transaction
 from tests.sim.commit_scenes import CLIENT, Stage, add, play
 from tests.sim.scenes import run_scene
@@ -71,13 +72,13 @@ CASES = [
 
 @pytest.mark.interpreted
 def test_only_a_lone_statement_that_nobody_has_heard_of_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    commit, failures = Transaction.commit, [0]
+    commit, failures = Coordinator.commit, [0]
 
-    async def failing(transaction: Transaction) -> None:
-        if transaction.definitions is not None and transaction.has_written and failures[0]:
+    def failing(coordinator: Coordinator, transaction: Transaction, reply):
+        if transaction.definitions is not None and failures[0]:
             failures[0] -= 1
-            raise lost_locks()
-        await commit(transaction)
+            return reply(lost_locks())
+        return commit(coordinator, transaction, reply)
 
     async def scene(cluster) -> None:
         one, two, _ = await clients_with_table(cluster)
@@ -90,7 +91,7 @@ def test_only_a_lone_statement_that_nobody_has_heard_of_is_repeated(monkeypatch:
             assert await one.value("SELECT n FROM t") == (2 if expected == [(2,)] else 1), sent
             await one.run("UPDATE t SET n = 1")
 
-    monkeypatch.setattr(Transaction, "commit", failing)
+    monkeypatch.setattr(Coordinator, "commit", failing)
     run_scene(scene)
 
 

@@ -159,29 +159,45 @@ class RowLocks:
             shard = self._coordinator.router.shard_of(key)
             if self._returned:
                 await self._return_to(shard)
-            self.enter(transaction, shard)
-            timeout_ms, granted = transaction.lock_timeout_ms, None
-            call = LockRow(self._txn, self.next_step(), key, strength, wait, timeout_ms, transaction.began_us)
-            transaction.waits_at = shard.node
             try:
-                granted = await shard.ask(call)
+                granted = await shard.ask(self.request(transaction, shard, key, strength, wait))
             except MovedError:
-                granted = None
+                continue
             except BaseException:
-                self._give_up(shard, (key,))
+                self.withdraw(transaction, shard, (key,))
                 raise
-            finally:
-                transaction.waits_at = NodeId(0)
-            if granted is not None and not shard.retired:
-                row = granted.rows[0]
-                assert row is not None, "LockRow always tells"
-                if row[0]:
-                    self.enter(transaction, shard, granted.lock_epoch)
-                    self.last = None if strength is LockStrength.KEY_SHARE else (key, row[1])
+            row = self.accept(transaction, shard, key, strength, granted)
+            if row is not None:
                 return row
 
-    def _give_up(self, shard: Shard, keys: Sequence[bytes]) -> None:
+    @property
+    def is_plain(self) -> bool:
+        """Whether a `request` may be made right away: nothing is locked ahead, or waits to be given back."""
+        return self._ahead is None and not self._returned
+
+    def request(
+        self, transaction: Transaction, shard: Shard, key: bytes, strength: LockStrength, wait: LockWaitPolicy
+    ) -> LockRow:
+        """The call for one row, which is about to be made. `accept`, `withdraw` or another request follows."""
+        self.enter(transaction, shard)
+        transaction.waits_at = shard.node
+        timeout_ms = transaction.lock_timeout_ms
+        return LockRow(self._txn, self.next_step(), key, strength, wait, timeout_ms, transaction.began_us)
+
+    def accept(
+        self, transaction: Transaction, shard: Shard, key: bytes, strength: LockStrength, granted: Granted
+    ) -> tuple[bool, Entry] | None:
+        """What `take` returns for an answer. None: the next leader has to be asked (rule R6)."""
+        transaction.waits_at = NodeId(0)
+        row = None if shard.retired else granted.rows[0]
+        if row is not None and row[0]:
+            self.enter(transaction, shard, granted.lock_epoch)
+            self.last = None if strength is LockStrength.KEY_SHARE else (key, row[1])
+        return row
+
+    def withdraw(self, transaction: Transaction, shard: Shard, keys: Sequence[bytes]) -> None:
         """A call has failed or was cancelled. The leader may have granted it all the same."""
+        transaction.waits_at = NodeId(0)
         self.abandoned |= shard.local is None
         for key in keys:
             self.restore(key)
@@ -211,7 +227,7 @@ class RowLocks:
         except BaseException:
             self.abandoned = True
             for shard, _, keys in parts:
-                self._give_up(shard, keys)
+                self.withdraw(transaction, shard, keys)
             raise
         for (shard, strength, keys), granted in zip(parts, answers, strict=False):
             assert not isinstance(granted, Drawn), "LockNext comes last"

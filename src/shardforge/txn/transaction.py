@@ -358,22 +358,31 @@ class Transaction(Reader):
 
     async def lock_in_turn(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked:
         """Lock one row by a call to its leader. A row that is not waited for comes with its value, but not granted."""
-        before, patience = self.locks.get(key), _PATIENCE[policy]
+        patience = self.wait_policy(key, policy)
         if policy is WaitPolicy.EXISTING and self.isolation is not Isolation.READ_COMMITTED:
             if await self.get(key) is None:
                 return Locked(key, granted=False, value=None, changed=False)
             patience = LockWaitPolicy.ALWAYS
-        elif patience is not LockWaitPolicy.NEVER and (before is not None or key in self.writes.values):
-            patience = LockWaitPolicy.ALWAYS
         ahead = self.row_locks.from_ahead(key, strength)
-        granted, newest = (
-            (True, ahead) if ahead is not None else await self.row_locks.take(self, key, strength, patience)
-        )
+        row = (True, ahead) if ahead is not None else await self.row_locks.take(self, key, strength, patience)
+        if row[0] and self._is_intent(key) and key not in self.writes.values:
+            self._note_lock(key, strength, row[1][0])
+            return Locked(key, granted=True, value=await self._streamed_value(key), changed=False)
+        return self.note_row(key, strength, policy, row)
+
+    def wait_policy(self, key: bytes, policy: WaitPolicy) -> LockWaitPolicy:
+        """When the leader is to wait for a row. One that the transaction has locked or written is there."""
+        wait = _PATIENCE[policy]
+        own = wait is not LockWaitPolicy.NEVER and (key in self.locks or key in self.writes.values)
+        return LockWaitPolicy.ALWAYS if own else wait
+
+    def note_row(self, key: bytes, strength: LockStrength, policy: WaitPolicy, row: tuple[bool, Entry]) -> Locked:
+        """Note a leader's answer for a row that was not streamed: whether it is locked, and its version."""
+        granted, newest = row
         if not granted:
             return not_granted(self, key, newest, policy)
+        before = self.locks.get(key)
         self._note_lock(key, strength, newest[0])
-        if self._is_intent(key) and key not in self.writes.values:
-            return Locked(key, granted=True, value=await self._streamed_value(key), changed=False)
         locked = self._locked(key, newest, strength, policy)
         if policy is WaitPolicy.EXISTING and locked.value is None:
             set_back(self, key, before)

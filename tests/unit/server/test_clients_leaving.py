@@ -13,6 +13,7 @@ from shardforge.errors import ConsensusError, serialization_failure
 from shardforge.node import Node
 from shardforge.sql.session import temporary
 from shardforge.sql.session.instance import Instance
+from shardforge.txn.commit import CommitProcess
 from shardforge.txn.transaction import Transaction
 from tests.grpc_node import check
 from tests.inprocess import open_feeds, running_node, session_of
@@ -136,13 +137,13 @@ async def test_a_commit_that_is_cancelled_is_waited_for(monkeypatch: pytest.Monk
         (served,) = instance.sessions.values()
         session = session_of(node)
         await run_sql(session, "CREATE TABLE t (a int PRIMARY KEY)")
-        commit = Transaction.commit
+        begin = CommitProcess.begin
 
-        async def cancelled(transaction: Transaction) -> None:
+        def cancelled(process: CommitProcess) -> None:
             asyncio.get_running_loop().call_soon(instance.interrupt_session, served, False)
-            await commit(transaction)
+            begin(process)
 
-        monkeypatch.setattr(Transaction, "commit", cancelled)
+        monkeypatch.setattr(CommitProcess, "begin", cancelled)
         client.writer.write(query("BEGIN; INSERT INTO t VALUES (1); COMMIT; SELECT pg_sleep(60)"))
         tags = [await client.read() for _ in range(4)]
         monkeypatch.undo()

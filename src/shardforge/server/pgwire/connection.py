@@ -3,6 +3,9 @@
 Everything that one wake-up brings is parsed, run and answered together: the connection's flow runs in place until it
 has to wait (for a lock, a disk, a slow reader) or has no message left, and only then writes. Messages that arrive
 meanwhile queue up; past `QUEUE_BYTES_MAX` reading pauses, so a hostile client holds a bounded amount of memory.
+
+A statement that waits for one call is parked (`sql.session.parked`), and the flow does not run for it. Its message
+stays first in the queue. The flow takes it over if it fails or is cancelled.
 """
 
 from __future__ import annotations
@@ -68,6 +71,9 @@ class Connection(asyncio.Protocol):
         """Whether the client has gone."""
         self._malformed: NetworkError | None = None
         self._flow = Flow(self._serve(), self.loop, self._flow_ended, self._flow_waits)
+        self._waiter = self._woken
+        self._due: asyncio.Handle | None = None
+        """The step that goes on with the queue, behind a parked statement or with it."""
         self._deadline: asyncio.TimerHandle | None = None
         self.closed: asyncio.Future[None] = self.loop.create_future()
         """Done when nothing of the client's session is left."""
@@ -128,7 +134,7 @@ class Connection(asyncio.Protocol):
 
     def _take(self, messages: list[frontend.Message]) -> None:
         """Answer messages, or keep them for the flow."""
-        if self._flow.parked and (self.conversation is None or self.conversation.fetch is None):
+        if self._flow.parked and not self._messages and self._due is None:
             self._answer(messages)
             return
         self._queue(messages)
@@ -145,19 +151,42 @@ class Connection(asyncio.Protocol):
                 return
             messages = messages[answered:]
         self._queue(messages)
-        if conversation is not None and conversation.fetch is not None:
-            conversation.fetch.sent.add_done_callback(self._fetched)
+        if conversation is not None and conversation.parked is not None:
+            conversation.park(conversation.parked, self._waiter)
         else:
             self._flow.resume()
 
-    def _fetched(self, _sent: object) -> None:
-        """The first message has waited for a row of another process."""
-        assert self.conversation is not None, "it has asked for the row"
-        answered = self.conversation.end_fetch(self._messages[0][1])
-        if answered:
+    def _woken(self) -> None:
+        """The call of the parked statement has ended.
+
+        This runs amid a frame or a log entry. So it only ends that statement, and the client's next one has to wait.
+        """
+        conversation = self.conversation
+        assert conversation is not None, "it has parked the statement"
+        if self._due is not None:
+            return
+        for _ in range(conversation.resume(self._messages)):
             self._queued_bytes -= len(self._messages.popleft()[1])
+        parked = conversation.parked
+        if parked is not None and not parked.is_sent:
+            conversation.park(parked, self._waiter)
+        elif self._messages or self._malformed is not None:
+            self._due = self.loop.call_soon(self._go_on)
+        else:
+            self._read_again()
+            conversation.idle()
+
+    def _go_on(self) -> None:
+        self._due = None
+        assert self.conversation is not None, "it has parked a statement"
+        if self.conversation.is_half_done():
+            self._flow.resume(cancelled=self.cancelled)
+            return
+        if self.cancelled:
+            self._flow.cancel()
+            return
         # A long queue would be copied for each of its statements.
-        if not answered or self._malformed is not None or len(self._messages) > SLICE_MESSAGES:
+        if self._malformed is not None or len(self._messages) > SLICE_MESSAGES:
             self._flow.resume()
             return
         messages, self._queued_bytes = list(self._messages), 0
@@ -199,7 +228,7 @@ class Connection(asyncio.Protocol):
         """The client is gone: end what runs for it."""
         self.lost = True
         self.resume_writing()
-        self._flow.cancel()
+        self._cancel()
 
     # ------------------------------------------------------------ flow's side
 
@@ -332,17 +361,27 @@ class Connection(asyncio.Protocol):
 
     def interrupt(self, reason: QueryError) -> None:
         """Cancel the statement that runs now, if one does."""
-        if self.conversation is None:
+        conversation = self.conversation
+        if conversation is None:
             return
-        if self.conversation.running and not self._flow.parked:
-            self.cancel_reason = reason
+        if self._is_amid_statement() or (conversation.running and not self._flow.parked):
+            self.cancel_reason = self.terminated or reason
+            self._cancel()
+        elif conversation.pauses or self._due is not None:
+            conversation.cancelled = reason
+
+    def _is_amid_statement(self) -> bool:
+        """Whether a statement is under way of which the flow knows nothing."""
+        return self._flow.parked and self.conversation is not None and self.conversation.is_half_done()
+
+    def _cancel(self) -> None:
+        """Cancel the flow. It first has to take over a parked statement, which must give up its call."""
+        if self._due is not None:
+            return
+        if self._is_amid_statement():
+            self._due = self.loop.call_soon(self._go_on)
+        else:
             self._flow.cancel()
-            return
-        fetch = self.conversation.fetch
-        if fetch is not None:
-            fetch.sent.cancel()
-        if fetch is not None or self.conversation.pauses:
-            self.conversation.cancelled = reason
 
     def settle(self) -> None:
         """The statement that ran has ended: what was to cancel it came too late, and must not hit the next wait."""
@@ -353,7 +392,7 @@ class Connection(asyncio.Protocol):
     def terminate(self, reason: QueryError | TransactionError) -> None:
         """End the session, telling the client why; a statement is cancelled, or told its commit's outcome before."""
         self.cancel_reason = self.terminated = reason
-        self._flow.cancel()
+        self._cancel()
 
     def drop(self, error: QueryError) -> None:
         """End the session of a client that may not be reading, but not amid the commit that has notified it."""
@@ -374,7 +413,7 @@ class Connection(asyncio.Protocol):
         self.lost = True
         if self.transport is not None:
             self.transport.abort()
-        self._flow.cancel()
+        self._cancel()
 
     @property
     def cancelled(self) -> bool:

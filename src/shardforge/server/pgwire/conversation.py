@@ -6,6 +6,7 @@ Source: PostgreSQL 15, chapter 55.2. After an error in the extended protocol, me
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from time import perf_counter
@@ -20,26 +21,20 @@ from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.charsets import from_client
 from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, OutOfStepError, send_copy, take_copy
 from shardforge.server.pgwire.delivery import Delivery
-from shardforge.server.pgwire.extended import Extended
+from shardforge.server.pgwire.extended import Extended, Portal
 from shardforge.server.pgwire.function_call import answer_call
 from shardforge.server.pgwire.greeting import Closed
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.reported import report_all, report_changes
 from shardforge.server.pgwire.rows import Shapes
+from shardforge.server.pgwire.simple import Simple
 from shardforge.server.pgwire.statement_timer import StatementTimer
-from shardforge.server.pgwire.streaming import stream
 from shardforge.server.sessions import shutdown_error
-from shardforge.sql.execute.reshaping import run_undescribed
-from shardforge.sql.parse.backslashes import with_escapes
-from shardforge.sql.session.commands.explain import is_generic_explain
-from shardforge.sql.session.commands.prepared_sql import fetches_binary
 from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.parked import Parked
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.repetition import repeated
-from shardforge.sql.session.replication import commands as replication
-from shardforge.sql.session.scripts import statements
 from shardforge.sql.types.encodings import UTF8
-from shardforge.txn.newest import Fetch
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
@@ -70,12 +65,12 @@ class Conversation:
         self._connection = connection
         self._log = connection.sessions.log
         self.session = greeting.session
-        self._replicates = greeting.replication
         self.output = Output(Shapes(self.session.settings), connection.sessions.telemetry, self.session.notices)
         assert connection.transport is not None, "connected"
         self.output.attach(connection.transport)
         self._parameters = ParameterDecoder(self.session.settings)
         self._extended = Extended(self.session, self.output, self._parameters)
+        self._simple = Simple(connection, self, self._extended, replicates=greeting.replication)
         self._delivery = Delivery(self.session, self.output, self._log, connection.drop)
         self._skipping = False
         self.running = False
@@ -85,18 +80,19 @@ class Conversation:
         """The error that has cancelled the session during that pause: the next statement before Sync fails with it."""
         self.ending = False
         self._timeout: asyncio.TimerHandle | None = None
-        self._timer = StatementTimer(connection.loop, connection.interrupt)
-        self._kind = "other"
+        self.timer = StatementTimer(connection.loop, connection.interrupt)
+        self.kind = "other"
+        self.began = 0.0
+        """The kind of the present statement and its beginning, for the log."""
         self._listening = False
         self._now_ns = connection.sessions.clock.monotonic_ns
         self._slice_ends = 0
         """When the flow's time slice ends; 0: it has just waited."""
         self._begun: Begun | None = None
         """The first message of those that `try_answer` has left, if it is half done."""
-        self.fetch: Fetch | None = None
-        """The row for which that message waits instead. The flow stays parked meanwhile."""
-        self._fetch_began = 0.0
-        self._statements = 0
+        self.parked: Parked | None = None
+        """The statement of that message, if it waits for one call. The flow need not run for it."""
+        self.statements = 0
         """How many have begun since ReadyForQuery, and one more if that was inside a block."""
         self._asked = b""
         """The body of the last Query or Execute."""
@@ -108,9 +104,10 @@ class Conversation:
             DESCRIBE: self._describe,
             EXECUTE: self._try_execute,
             SYNC: self._try_sync,
+            QUERY: self._simple.try_answer,
             FLUSH: self._flush,
         }
-        """The handlers that answer at once. Each returns False, having done nothing, where it would wait."""
+        """The handlers that answer at once. Each returns False where it would wait; see `is_half_done`."""
 
     # ------------------------------------------------------------ the loop
 
@@ -123,14 +120,9 @@ class Conversation:
             self._listening = True
             kind, body = await next_message()
             self._listening = False
-            self.pauses = True
-            if not output.writable:
-                await output.drained()
-            elif self._now_ns() > self._slice_ends:
-                if self._slice_ends:
-                    await yielding.yield_now(queued=len(self._connection.coming) > SLICE_MESSAGES)
-                self._slice_ends = self._now_ns() + SLICE_NS
-            self.pauses = False
+            begun = self.is_half_done()  # a cancel amid a pause would leave it so
+            if not begun and (not output.writable or self._now_ns() > self._slice_ends):
+                await self._pause()
             if kind == SYNC:
                 self.cancelled = None
             if self._skipping and kind not in (SYNC, TERMINATE):
@@ -139,15 +131,30 @@ class Conversation:
                 output.send_due()
                 return
             # A Sync behind a statement that waited has nothing to wait for as a rule; one that is half done has.
-            begun = self._begun is not None
-            if begun or kind != SYNC or self._skipping or not self._try_sync(body):
+            if begun or kind != SYNC or self._skipping or not self._try_ready():
                 await self._answer(kind, body)
             if self._connection.terminated is not None:
                 raise self._connection.terminated
             if self._connection.lost:
                 return
-            if self.ending and self.at_rest:
+            # A driver takes a COMMIT for failed unless the Sync behind it is answered too.
+            if self.ending and self.at_rest and not (kind == EXECUTE and self._connection.coming):
                 raise shutdown_error()
+
+    async def _pause(self) -> None:
+        """Between two messages: wait for a slow client, or let the others run."""
+        self.pauses = True
+        if not self.output.writable:
+            await self.output.drained()
+        else:
+            if self._slice_ends:
+                await yielding.yield_now(queued=len(self._connection.coming) > SLICE_MESSAGES)
+            self._slice_ends = self._now_ns() + SLICE_NS
+        self.pauses = False
+
+    def is_half_done(self) -> bool:
+        """Whether the first message has had an effect, so that its handler must not run again."""
+        return self._begun is not None or self.parked is not None or self._simple.is_begun
 
     def _greet(self) -> None:
         """Tell the client that it is in, and what it has to know."""
@@ -160,12 +167,12 @@ class Conversation:
     def try_answer(self, messages: Sequence[frontend.Message]) -> int:
         """Answer as many of the first messages as need no waiting, without a step of the flow; how many.
 
-        The flow goes on with one that has to wait, that takes long, or that has failed.
+        The next one may be `parked`. Else the flow goes on with it, as it has to wait, takes long, or has failed.
         """
         return yielding.tried(self._answer_first, messages)
 
     def _answer_first(self, messages: Sequence[frontend.Message]) -> int:
-        if not self._listening or self._skipping:
+        if not self._listening or self._skipping or self.ending or self.cancelled is not None:
             return 0
         immediate, settings = self._immediate, self.session.settings
         count = 0
@@ -181,7 +188,7 @@ class Conversation:
                 handler = immediate.get(kind)
                 if handler is not None and handler(body):
                     continue
-                if kind == TERMINATE or self.ending or (kind == EXECUTE and self._begin_fetch()):
+                if kind == TERMINATE or self.parked is not None:
                     return count
                 begun = yielding.begun(Begun, self._carry_out(kind, body))
                 if not begun.ended:
@@ -192,28 +199,42 @@ class Conversation:
             return count  # of a handler: nothing was done, and it fails again, or takes long
         return len(messages)
 
-    def _begin_fetch(self) -> bool:
-        self.fetch = self.session.fetch()
-        if self.fetch is None:
-            return False
-        self._fetch_began = perf_counter()
-        self._start_timer()
-        self.output.send_due()
-        return True
+    def unless_parked(self, begun: Outcome | Parked | None) -> Outcome | None:
+        """The outcome of `Session.try_run`, if it has one. A statement that waits becomes `parked`."""
+        if isinstance(begun, Parked):
+            self.parked = begun
+            return None
+        return begun
 
-    def end_fetch(self, body: bytes) -> bool:
-        """Answer the Execute whose fetch has ended. False: nothing was done, and it takes the flow."""
-        fetch, self.fetch = self.fetch, None
-        assert fetch is not None, "it was begun"
-        self._timer.stop(goes_on=True)
+    def park(self, parked: Parked, waiter: Callable[[], None]) -> None:
+        """Make the call of the statement that is `parked`. `waiter` runs when that has ended, perhaps at once."""
+        self._start_timer()
+        self.waits()
+        parked.begin(waiter)
+
+    def resume(self, messages: deque[frontend.Message]) -> int:
+        """Go on with the first message after its call, and with a Sync behind it; how many are answered.
+
+        The next one may be `parked`, for its commit or because it has to go on in the flow.
+        """
+        return 0 if self.ending else yielding.tried(self._resume, messages)
+
+    def _resume(self, messages: deque[frontend.Message]) -> int:
+        (kind, body), parked, count = messages[0], self.parked, 0
+        assert parked is not None, "its call has ended"
         try:
-            wanted = self.cancelled is None and not self.ending and not self._connection.cancelled
-            return fetch.show() and wanted and yielding.tried(self._execute_since, body, self._fetch_began)
+            outcome = parked.resume()
+            if outcome is None or (kind == EXECUTE and not self._resume_execute(body, outcome)):
+                return 0
+            self.parked = None
+            self.timer.stop()
+            if kind == EXECUTE or (self._simple.try_go_on(outcome) if kind == QUERY else self._try_ready()):
+                count = 1
+                if len(messages) > 1 and messages[1][0] == SYNC and self._try_sync(b""):
+                    count = 2
         except Exception as error:  # noqa: BLE001
-            fast_paths.failures.note(error)
-            return False  # it fails again, or takes long
-        finally:
-            fetch.hide()
+            fast_paths.failures.note(error)  # it fails again in the flow, or takes long
+        return count
 
     def _may_go_on(self) -> bool:
         return self.output.writable and self._now_ns() <= self._slice_ends
@@ -257,7 +278,8 @@ class Conversation:
         begun, self._begun = self._begun, None
         if kind == SYNC:
             self._skipping = False
-        await self._settled(kind, begun or self._answer_whole(kind, body))
+        work = begun or (self._carry_out(kind, body) if self.is_half_done() else self._answer_whole(kind, body))
+        await self._settled(kind, work)
 
     async def _settled(self, kind: int, work: Awaitable[None]) -> bool:
         """Whether the work for a message succeeds. If not, the client is told why."""
@@ -277,7 +299,7 @@ class Conversation:
         if isinstance(failure, OutOfStepError):
             raise NetworkError("terminating connection because protocol synchronization was lost", "08P01") from failure
         if kind in (QUERY, SYNC, FUNCTION_CALL):
-            self._ready()
+            self.ready()
         else:
             self._skipping = True
         return False
@@ -304,25 +326,25 @@ class Conversation:
             await self._carry_out(kind, body)
 
     async def _carry_out(self, kind: int, body: bytes) -> None:
-        """Answer a message that may have to wait."""
+        """Answer a message that may have to wait. A statement that is `parked` goes on here, before anything else."""
+        parked, self.parked = self.parked, None
         if kind == EXECUTE:
-            self._begin_answers(body, self.output.position())
+            self.begin_answers(body, self.output.position())
+            outcome = None if parked is None else await parked.wait()
             name, rows_max = frontend.read_execute(body)
-            if self._extended.is_brief(name):
-                await self._execute(name, rows_max)
-            else:
-                await yielding.preemptible(self._execute(name, rows_max))
+            brief = self._extended.is_brief(name)
+            work = self._execute(name, rows_max, outcome, waited=parked is not None)
+            await (work if brief else yielding.preemptible(work))
             self._answers_end = self.output.position()
         elif kind == QUERY:
-            self._begin_answers(body, self.output.position())
-            large = len(body) > LARGE_BYTES
-            text = await yielding.run_preemptible(frontend.read_query, body) if large else frontend.read_query(body)
-            await self._simple_query(text)
-            self._ready()
+            await self._simple.finish(body, parked)
+            self.ready()
         elif kind == SYNC:
+            if parked is not None:
+                await parked.wait()
             await self.session.finish_implicit()
             await self._extended.end_transaction()
-            self._ready()
+            self.ready()
         elif kind == CLOSE:
             await self._extended.close(*frontend.read_target(body))
         elif kind == BIND:
@@ -330,7 +352,7 @@ class Conversation:
         elif kind == FUNCTION_CALL:
             for piece in await yielding.preemptible(answer_call(self.session, self._parameters, body)):
                 self.output.add(piece)
-            self._ready()
+            self.ready()
         elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # the rest of a COPY that has failed
             raise NetworkError(f"invalid frontend message type {kind}", "08P01")
 
@@ -364,17 +386,17 @@ class Conversation:
             raise internal_error(error) from error
         finally:
             self.running = False
-            self._timer.stop(goes_on=kind in (PARSE, BIND, DESCRIBE))
+            self.timer.stop(goes_on=kind in (PARSE, BIND, DESCRIBE))
             connection.settle()
 
-    def _begin_answers(self, body: bytes, position: int) -> None:
+    def begin_answers(self, body: bytes, position: int) -> None:
         """A Query or an Execute is being answered, from a position in the output on."""
-        self._statements += 1
+        self.statements += 1
         self._asked, self._answers_from, self._answers_end = body, position, UNDER_WAY
 
     def _take_back(self, kind: int) -> bool:
         """Withdraw the answers to a statement that was alone, when it or the Sync behind it has failed."""
-        if self._statements != 1 or kind not in (QUERY, EXECUTE, SYNC) or len(self._extended.portals) > 1:
+        if self.statements != 1 or kind not in (QUERY, EXECUTE, SYNC) or len(self._extended.portals) > 1:
             return False
         if self._answers_end != UNDER_WAY and (kind != SYNC or self._answers_end != self.output.position()):
             return False  # another message came after it
@@ -385,7 +407,7 @@ class Conversation:
         body, portals = self._asked, [] if kind == QUERY else list(self._extended.portals.items())
 
         async def again() -> None:
-            self._statements = 0
+            self.statements = 0
             for name, portal in portals:
                 await self._extended.bind_again(name, portal)
             await self._carry_out(QUERY if kind == QUERY else EXECUTE, body)
@@ -396,7 +418,7 @@ class Conversation:
 
     def _start_timer(self) -> None:
         """The statement's clock takes the place of the idle one."""
-        self._timer.start(self.session.settings.statement_timeout_ms)
+        self.timer.start(self.session.settings.statement_timeout_ms)
         if self._timeout is not None:
             self._timeout.cancel()
             self._timeout = None
@@ -405,13 +427,14 @@ class Conversation:
         session = self.session
         await session.fail()
         await self._extended.end_transaction()
-        self._log.failed(session, self._kind, error)
+        self._log.failed(session, self.kind, error)
         self.output.send_notices()
         self.output.add_text(backend.error_response(error))
         self.output.mark_due()
 
-    def _ready(self) -> None:
-        session, self._timer.spent = self.session, 0.0
+    def ready(self) -> None:
+        """ReadyForQuery, behind all that the client has yet to hear."""
+        session, self.timer.spent = self.session, 0.0
         if session.notices:
             self.output.send_notices()
         if session.settings.changed:
@@ -419,7 +442,7 @@ class Conversation:
         if session.channels.inbox and session.status == "I":
             self._delivery.send()
         session.state = "idle" if session.status == "I" else "idle in transaction"
-        self._statements = 0 if session.status == "I" else 1
+        self.statements = 0 if session.status == "I" else 1
         self.output.ready(session.status)
 
     def pause_writing(self) -> None:
@@ -431,103 +454,11 @@ class Conversation:
         self.output.resume()
         self._delivery.deliver()
 
-    # ------------------------------------------------------------ simple query
-
-    async def _simple_query(self, text: str) -> None:
-        session = self.session
-        if session.settings.backslashes_escape:
-            text = with_escapes(text)
-        self._kind = "other"
-        await self._extended.drop("")
-        session.prepared.pop("", None)
-        self._extended.empty.discard("")
-        session.begin_statement(text)
-        if self._replicates and replication.is_command(text):
-            await self._replication_command(text)
-            return
-        known = self._known(text)
-        if known is None or not self._try_run(known):
-            await yielding.preemptible(self._script(text, known))
-        await self.session.finish_implicit()
-
-    async def _replication_command(self, text: str) -> None:
-        found = await yielding.preemptible(replication.run(self.session, text))
-        if isinstance(found, Outcome):
-            self._answer_with(found)
-        else:
-            self._timer.stop()  # a stream is no statement
-            await stream(self._connection, self.output, found)
-
-    def _known(self, text: str) -> Prepared | None:
-        """The statement from the plan cache; None also when its literals take long to read."""
-        try:
-            return yielding.tried(self.session.cached, text)
-        except yielding.DeclinedError:
-            return None
-
-    def _try_run(self, prepared: Prepared) -> bool:
-        """Run a statement that need not wait and takes no time; False when nothing was done."""
-        if prepared.parameter_types:
-            return False
-        begun = perf_counter()
-        self._kind = prepared.kind
-        try:
-            if not yielding.tried(self._answer_query, prepared):
-                return False
-        except yielding.DeclinedError:
-            return False
-        self._log.done(self.session, prepared, perf_counter() - begun, self.output.tag)
-        return True
-
-    def _answer_query(self, prepared: Prepared) -> bool:
-        outcome = self.session.try_run(prepared, ())
-        if outcome is None:
-            return False
-        if prepared.kind != "select":
-            return yielding.begun(self._answer_with, outcome)  # a change must not run again
-        return self._answer_with(outcome)
-
-    def _answer_with(self, outcome: Outcome) -> bool:
-        output = self.output
-        if outcome.columns is not None:
-            output.add_rows(outcome.packed_rows or (), output.shape(outcome.columns, ()), described=True)
-        output.complete(outcome.tag)
-        return True
-
-    async def _script(self, text: str, known: Prepared | None) -> None:
-        """Run the statements of a text."""
-        session, output = self.session, self.output
-        empty = True
-        async for prepared in statements(session, text, known):
-            if not empty:
-                self._statements += 1
-            empty = False
-            if self._connection.cancelled:
-                raise asyncio.CancelledError  # it came amid a commit, which ended first
-            begun = perf_counter()
-            self._kind = prepared.kind
-            if prepared.parameter_types and not is_generic_explain(prepared):
-                raise QueryError("there is no parameter $1", "42P02")
-            outcome = await run_undescribed(session.run, prepared, ())
-            if outcome.copy_in is not None or outcome.copy_out is not None:
-                await self._copy(outcome)
-            else:
-                formats = (1,) if fetches_binary(session, prepared) else ()
-                if outcome.columns is not None:
-                    output.row_description(outcome.columns, formats)
-                await output.send_outcome(outcome, outcome.columns, formats)
-            self._log.done(session, prepared, perf_counter() - begun, self.output.tag)
-            if self.running:  # else nothing has waited yet, and `_guarded` is still to come
-                self._timer.stop()
-                self._timer.start(session.settings.statement_timeout_ms)
-        if empty:
-            output.add(backend.EMPTY_QUERY)
-
     # ------------------------------------------------------------ extended query
 
     def _parse(self, body: bytes) -> bool:
         message = frontend.read_parse(body)
-        self._kind = "parse"
+        self.kind = "parse"
         self.session.begin_statement(message.query)
         self._extended.parse(message)
         return True
@@ -547,46 +478,64 @@ class Conversation:
         return True
 
     def _try_execute(self, body: bytes) -> bool:
-        return self._execute_since(body, perf_counter())
-
-    def _execute_since(self, body: bytes, begun: float) -> bool:
         name, rows_max = ("", 0) if body == WHOLE_PORTAL else frontend.read_execute(body)
         portal = self._extended.portals.get(name)
         if portal is None or portal.prepared is None:
             return False
-        session, prepared = self.session, portal.prepared
-        self._kind = prepared.kind
-        session.begin_statement(prepared.text)
-        position = self.output.position()
-        if not self._extended.try_execute(portal, rows_max):
+        self._begin_statement(portal.prepared)
+        outcome = self.unless_parked(self._extended.try_run(portal))
+        return outcome is not None and self._try_send(body, portal, outcome, rows_max)
+
+    def _resume_execute(self, body: bytes, outcome: Outcome) -> bool:
+        name, rows_max = ("", 0) if body == WHOLE_PORTAL else frontend.read_execute(body)
+        return self._try_send(body, self._extended.portals[name], outcome, rows_max)
+
+    def _try_send(self, body: bytes, portal: Portal, outcome: Outcome, rows_max: int) -> bool:
+        prepared, position = portal.prepared, self.output.position()
+        assert prepared is not None, "it has run"
+        if not self._extended.try_send(portal, prepared, outcome, rows_max):
             return False
-        self._begin_answers(body, position)
+        self.begin_answers(body, position)
         self._answers_end = self.output.position()
-        self._timer.spent = 0.0
-        self._log.done(session, prepared, perf_counter() - begun, self.output.tag)
+        self.timer.spent = 0.0
+        self.log_done(prepared)
         return True
 
     def _try_sync(self, _: bytes) -> bool:
+        if self._try_ready():
+            return True
+        self.parked = self.session.park_commit()
+        return False
+
+    def _try_ready(self) -> bool:
         if not self._extended.settled():
             return False
-        self._ready()
+        self.ready()
         return True
 
-    async def _execute(self, name: str, rows_max: int) -> None:
-        session = self.session
+    async def _execute(self, name: str, rows_max: int, outcome: Outcome | None, *, waited: bool) -> None:
         portal = self._extended.portals.get(name)
         prepared = portal.prepared if portal is not None else None
-        begun = perf_counter()
+        if prepared is not None and not waited:
+            self._begin_statement(prepared)
+        copying = await self._extended.execute(name, rows_max, outcome)
+        if copying is not None:
+            await self.copy(copying)
         if prepared is not None:
-            self._kind = prepared.kind
-            session.begin_statement(prepared.text)
-        outcome = await self._extended.execute(name, rows_max)
-        if outcome is not None:
-            await self._copy(outcome)
-        if prepared is not None:
-            self._log.done(session, prepared, perf_counter() - begun, self.output.tag)
+            self.log_done(prepared)
 
-    async def _copy(self, outcome: Outcome) -> None:
+    def _begin_statement(self, prepared: Prepared) -> None:
+        self.kind, self.began = prepared.kind, perf_counter()
+        self.session.begin_statement(prepared.text)
+
+    # ------------------------------------------------------------ both protocols
+
+    def log_done(self, prepared: Prepared) -> None:
+        """Count the statement that has just been answered."""
+        self._log.done(self.session, prepared, perf_counter() - self.began, self.output.tag)
+
+    async def copy(self, outcome: Outcome) -> None:
+        """Carry out the COPY that a statement has begun."""
         if outcome.copy_in is not None:
             await take_copy(self._connection, self.output, outcome.copy_in)
         elif outcome.copy_out is not None:

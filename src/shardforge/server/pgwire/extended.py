@@ -26,6 +26,7 @@ from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.session.commands.dispatch import check_failed_block, result_columns, returns_others
 from shardforge.sql.session.cursors import Cursor, RowSource, later
 from shardforge.sql.session.outcome import Outcome, Row
+from shardforge.sql.session.parked import Parked
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.statements import check_parameter_count
 from shardforge.sql.session.session import Session
@@ -244,6 +245,13 @@ class Extended:
             raise QueryError(f'portal "{name}" does not exist', "34000")
         return found
 
+    def try_drop_unnamed(self) -> bool:
+        """Forget the unnamed portal, unless it has a cursor to close."""
+        portal = self.portals.get("")
+        if portal is not None and portal.cursor is None:
+            del self.portals[""]
+        return portal is None or portal.cursor is None
+
     async def drop(self, name: str) -> None:
         """Forget a portal; none of that name is no error."""
         portal = self.portals.pop(name, None)
@@ -302,14 +310,14 @@ class Extended:
             shape = portal.shape = self.output.shape(columns, portal.formats)
         return shape
 
-    def try_execute(self, portal: Portal, rows_max: int) -> bool:
-        """Run a portal that need not wait for anything; False when nothing was done: it takes `execute`."""
-        prepared = portal.prepared
-        if prepared is None or portal.ran or portal.cursor is not None:
-            return False
-        outcome = self.session.try_run(prepared, portal.params)
-        if outcome is None:
-            return False
+    def try_run(self, portal: Portal) -> Outcome | Parked | None:
+        """`Session.try_run` for a portal. None: it takes `execute`."""
+        if portal.prepared is None or portal.ran or portal.cursor is not None:
+            return None
+        return self.session.try_run(portal.prepared, portal.params)
+
+    def try_send(self, portal: Portal, prepared: Prepared, outcome: Outcome, rows_max: int) -> bool:
+        """Answer with the outcome of `try_run`. False: a query has more rows than are wanted, and takes `execute`."""
         output, rows = self.output, outcome.packed_rows
         if rows_max and rows and len(rows) > rows_max:
             return False
@@ -320,10 +328,12 @@ class Extended:
             output.suspend(rows_max)
         else:
             output.complete(outcome.tag)
+        if prepared.executable is None and not self.session.in_block:
+            self.portals.clear()  # it was a COMMIT, and that is parked only where no cursor is open
         return True
 
     def _try_add(self, portal: Portal, prepared: Prepared, rows: Sequence[Row]) -> None:
-        """Queue the rows of `try_execute`. If that fails or takes long, a query may run again, but not a change."""
+        """Queue the rows of `try_send`. If that fails or takes long, a query may run again, but not a change."""
         assert prepared.columns is not None, "rows have columns"
         if prepared.kind == "select":
             self.output.add_rows(rows, self._shape(portal, prepared.columns))
@@ -336,17 +346,17 @@ class Extended:
             raise
 
     def is_brief(self, name: str) -> bool:
-        """Whether running the portal computes next to nothing, however long it waits: a COMMIT, a change of one row."""
+        """Whether running the portal computes next to nothing, however long it waits: a COMMIT or ROLLBACK."""
         portal = self.portals.get(name)
         if portal is None or portal.prepared is None or portal.cursor is not None:
             return False
-        executable = portal.prepared.executable
-        if executable is None:
-            return portal.prepared.kind == "transactionstmt" and self.session.commits_plainly
-        return executable.one_row is not None
+        return portal.prepared.kind == "transactionstmt" and self.session.commits_plainly
 
-    async def execute(self, name: str, rows_max: int) -> Outcome | None:
-        """Run a portal, or take its next rows. Returns a COPY for the connection to carry out."""
+    async def execute(self, name: str, rows_max: int, outcome: Outcome | None) -> Outcome | None:
+        """Run a portal, or take its next rows. Returns a COPY for the connection to carry out.
+
+        `outcome`: it was parked, and has run.
+        """
         portal, output, session = self.portal(name), self.output, self.session
         prepared = portal.prepared
         if portal.failure is not None:
@@ -363,7 +373,6 @@ class Extended:
                 output.complete(self._tag(portal, 0))
                 return None
             portal.ran = True
-            outcome = None
             while outcome is None:
                 try:
                     outcome = await session.run(prepared, portal.params, declined=portal.cursor is None)
@@ -379,7 +388,7 @@ class Extended:
                 await self.end_transaction()
             return None
         if prepared is not None and portal.cursor is None and not portal.ran:
-            outcome = await session.run(prepared, portal.params, AS_FETCHED, declined=True)
+            outcome = outcome or await session.run(prepared, portal.params, AS_FETCHED, declined=True)
             if outcome.packed_rows is not None and len(outcome.packed_rows) <= rows_max:
                 portal.ran, portal.tag = True, outcome.tag
                 await self._send_portion(portal, outcome.packed_rows, prepared.columns or (), rows_max)

@@ -47,10 +47,10 @@ class Flow:
         """Run up to the first wait."""
         self._step(None)
 
-    def resume(self) -> None:
-        """Go on, if it is parked."""
+    def resume(self, *, cancelled: bool = False) -> None:
+        """Go on, if it is parked. `cancelled`: CancelledError is raised at its next wait."""
         if self._parked:
-            self._parked = False
+            self._parked, self._cancel_requested = False, cancelled
             self._step(None)
 
     def cancel(self) -> None:

@@ -23,8 +23,8 @@ class StatementTimer:
         """Seconds of its timeout that the statement has used for earlier messages."""
 
     def start(self, milliseconds: int) -> None:
-        """Work for a statement begins. 0: it may take as long as it likes."""
-        if milliseconds:
+        """Work for a statement begins, or goes on. 0: it may take as long as it likes."""
+        if milliseconds and self._timer is None:
             reason = QueryError("canceling statement due to statement timeout", "57014")
             self._begun = self._loop.time() - self.spent
             self._timer = self._loop.call_at(self._begun + milliseconds / 1000, self._interrupt, reason)

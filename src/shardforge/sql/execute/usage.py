@@ -24,6 +24,12 @@ class Counts:
         """Scans, and rows read, inserted, updated and deleted."""
         return self.scans, self.rows_read, self.inserted, self.updated, self.deleted
 
+    def count_lookup(self, value: bytes | None) -> None:
+        """A key was looked up, and had this value."""
+        self.scans += 1
+        if value is not None:
+            self.rows_read += 1
+
 
 class Usage:
     """Counts by oid."""

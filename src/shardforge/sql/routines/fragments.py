@@ -231,6 +231,8 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
     elif most == AS_FETCHED and not (prepared.executable and prepared.executable.has_effects):
         most = 0  # nobody can tell that they are read at once
     outcome = frame.host.try_run(prepared, params)
+    if outcome is not None and outcome.waits:
+        outcome = await outcome.wait()
     if outcome is None:
         outcome = await run_undescribed(partial(frame.host.run, wanted=most, declined=True), prepared, params)
     shown = prepared.steps is None or prepared.columns is not None  # else they come from a rule's SELECT

@@ -106,6 +106,11 @@ class Outcome:
         self.copy_out = copy_out
 
     @property
+    def waits(self) -> bool:
+        """This tells it from a statement that is `Parked`."""
+        return False
+
+    @property
     def rows(self) -> list[Row] | None:
         """All rows, as values."""
         if self.packed_rows:
@@ -128,3 +133,8 @@ def selected(columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -
         return None
     count = len(rows)
     return Outcome(FEW_ROWS["select"][count] if count < 2 else f"SELECT {count}", columns, rows)
+
+
+def changed_one(kind: str, columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -> Outcome | None:
+    """The outcome of a change of one row at most; None while it has not been made."""
+    return None if rows is None else Outcome(FEW_ROWS[kind][len(rows)], columns, None if columns is None else rows)

@@ -26,7 +26,10 @@ from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
-from shardforge.sql.execute import ExecContext, Executable
+from shardforge.sql.execute import Executable
+from shardforge.sql.execute.fastpath.at_once import AtOnce
+from shardforge.sql.execute.fastpath.onerow import ChangeByKey
+from shardforge.sql.execute.fastpath.parameters import MissingRow
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.routines.calls import Routines
@@ -38,7 +41,9 @@ from shardforge.sql.session.cursors import cursor_over, end_cursors, returned
 from shardforge.sql.session.info.introspection import Introspection
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.large_objects import LargeObjects
-from shardforge.sql.session.outcome import FEW_ROWS, Outcome, Row, selected
+from shardforge.sql.session.outcome import Outcome, Row, changed_one, selected
+from shardforge.sql.session.parked import Parked
+from shardforge.sql.session.parked_rows import ParkedChange, ParkedRead
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.lookup import Request, find
@@ -52,19 +57,13 @@ from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import commit, on_commit, readiness, shared_snapshots
+from shardforge.sql.session.transaction.commit import ParkedCommit
 from shardforge.sql.session.transaction.read_only import refusal
 from shardforge.sql.session.transaction.savepoint import Savepoints
 from shardforge.sql.session.transaction.timeout import TransactionTimer
 from shardforge.txn.coordinator import Transaction
-from shardforge.txn.newest import Fetch
 
 T = TypeVar("T")
-
-
-def _changed(prepared: Prepared, rows: list[Row]) -> Outcome:
-    """The outcome of a change of one row at most."""
-    columns = prepared.columns
-    return Outcome(FEW_ROWS[prepared.kind][len(rows)], columns, None if columns is None else rows)
 
 
 class Session(SessionState):
@@ -163,26 +162,45 @@ class Session(SessionState):
 
     # ------------------------------------------------------------ transactions
 
-    async def commit(self, *, midway: bool = False) -> bool:
+    def park_commit(self) -> Parked | None:
+        """The commit of what is open, if it only has to hand over writes. None: it takes `commit`."""
+        transaction = self._transaction
+        if transaction is None or not transaction.has_written or not self.commits_plainly:
+            return None
+        return ParkedCommit(self, transaction)
+
+    def try_conclude(self) -> bool:
+        """End a transaction whose parked commit has succeeded. False: `commit` has to wait for the rest of that."""
+        self._reset(committed=True)
+        if self.advisory.transactional or self.channels.deliveries or self._gives_back():
+            return False
+        self.advisory.journal.clear()
+        self.has_lasting_effects = True
+        self.instance.telemetry.committed(self.database)
+        return True
+
+    async def commit(self, *, midway: bool = False, parked: ParkedCommit | None = None) -> bool:
         """Commit what is open and end the block; False when the block had failed and was rolled back instead.
 
         `midway`: the statement goes on afterwards, so a cancellation that comes too late for the commit is raised.
+        `parked`: the commit has begun.
         """
         if self.status == "E":
             await self.rollback()
             return False
-        transaction, self._transaction = self._transaction, None
+        transaction, self._transaction = self._transaction if parked is None else parked.transaction, None
         cancelled = False
         logged: Revision | None = None
         failure: BaseException | None = None
         try:
-            if not self.commits_plainly and not await preemptible(on_commit.before_commit(self, transaction)):
+            plain = parked is not None or self.commits_plainly
+            if not plain and not await preemptible(on_commit.before_commit(self, transaction)):
                 await self._ended(committed=False)
                 return True
             if transaction is not None:
                 if self.overlay is not None:
                     logged = await self.instance.catalog.publisher.log(transaction, self.overlay, self.lock_owner)
-                cancelled = await commit.decide(self.instance, transaction)
+                cancelled = await commit.decide(self.instance, transaction, parked)
         except BaseException as error:  # noqa: BLE001 - it is raised again
             failure = error
         if transaction is not None and transaction.undecided:  # or it is answered before a majority has it
@@ -216,7 +234,8 @@ class Session(SessionState):
             self.instance.telemetry.rolled_back(self.database)
         await self._abandon(transaction)
 
-    async def _ended(self, *, committed: bool) -> None:
+    def _reset(self, *, committed: bool) -> None:
+        """The part of a transaction's end that never waits. It may be repeated."""
         self.status = "I"
         self.overlay = None
         self.routines.bound = None
@@ -235,6 +254,9 @@ class Session(SessionState):
         if self._context is not None:
             self._context.transaction_ended()
         self.adopt_transaction_defaults()
+
+    async def _ended(self, *, committed: bool) -> None:
+        self._reset(committed=committed)
         if self.advisory.transactional:
             await self.advisory.rollback_to(0)
         self.advisory.journal.clear()
@@ -242,8 +264,11 @@ class Session(SessionState):
             await end_cursors(self.cursors, committed=committed)
         if self.channels.deliveries:
             await self.channels.delivered()
-        if self.lock_owner.releasing is not None or self.sequences.spares.by_storage:
+        if self._gives_back():
             await commit.given_back(self)
+
+    def _gives_back(self) -> bool:
+        return self.lock_owner.releasing is not None or bool(self.sequences.spares.by_storage)
 
     def _unlock(self) -> None:
         """Give back the tables that the transaction has locked, and close its large objects."""
@@ -322,8 +347,11 @@ class Session(SessionState):
             return False
         return not self.instance.catalog.locks.exclusive
 
-    def try_run(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | None:
-        """Run a statement that need not wait. None, or an error: nothing was changed, and `run` may be tried."""
+    def try_run(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | Parked | None:
+        """Run a statement that need not wait, or up to the one call that it has to wait for.
+
+        None, or an error: nothing was changed, and `run` may be tried.
+        """
         if self.status == "E":
             return None
         executable = prepared.executable
@@ -336,15 +364,17 @@ class Session(SessionState):
             return None
         params = prepared.arguments(params)
         if short is not None and self._reads_newest() and self.is_fresh(prepared):
-            return selected(prepared.columns, short.try_rows(None, self.context_for(prepared), params))
+            return self._selected(prepared, short, short.try_rows(None, self.context_for(prepared), params))
         return self._run_within(prepared, executable, params)
 
-    def fetch(self) -> Fetch | None:
-        """Ask for the row of another process, if `try_run` has just declined for want of that alone."""
-        context = self._context
-        return None if context is None or context.newest is None else context.newest.fetch()
+    def _selected(
+        self, prepared: Prepared, query: AtOnce, rows: list[Row] | MissingRow | None
+    ) -> Outcome | Parked | None:
+        if isinstance(rows, MissingRow):
+            return ParkedRead(self, prepared, rows, query) if self.past is None else None
+        return selected(prepared.columns, rows)
 
-    def _run_within(self, prepared: Prepared, executable: Executable, params: Sequence[Any]) -> Outcome | None:
+    def _run_within(self, prepared: Prepared, executable: Executable, params: Sequence[Any]) -> Outcome | Parked | None:
         """As `try_run`, in the session's transaction."""
         if self.past is not None or self.settings.as_of:
             return None
@@ -359,10 +389,13 @@ class Session(SessionState):
             return None  # its tables may have to be seen otherwise: `older_snapshot`
         transaction.begin_statement()
         if short is not None:
-            return selected(prepared.columns, short.try_rows(transaction, context, params))
+            return self._selected(prepared, short, short.try_rows(transaction, context, params))
         assert one_row is not None, "it is one or the other"
         rows = None if transaction.writes.large else one_row.try_change(context, params)
-        return None if rows is None else _changed(prepared, rows)
+        if isinstance(rows, MissingRow):
+            assert isinstance(one_row, ChangeByKey), "a new row is not missed"
+            return ParkedChange(self, prepared, rows, one_row, transaction)
+        return changed_one(prepared.kind, prepared.columns, rows)
 
     def _try_lock_tables(self, prepared: Prepared) -> bool:
         """As `locked`, if that needs no waiting and no DDL came first."""
@@ -381,7 +414,8 @@ class Session(SessionState):
         """
         if self.status == "E":
             dispatch.check_failed_block(self, prepared.node)
-        outcome = None if declined else self.try_run(prepared, params)
+        begun = None if declined else self.try_run(prepared, params)
+        outcome = await begun.wait() if isinstance(begun, Parked) else begun
         if outcome is not None:
             return outcome
         executable = prepared.executable
@@ -397,14 +431,9 @@ class Session(SessionState):
                 raise
         params = prepared.arguments(params)
         context = self.context_for(prepared)
-        past, short = self.past, executable.short
-        brief = executable.one_row is not None  # it may be on no preemptible stack: `is_brief`
+        past = self.past
         if past is not None:
             past.check(prepared)
-        elif brief or (short is not None and short.reads_one_key):
-            outcome = await self._run_by_key(prepared, executable, context, params)
-            if outcome is not None:
-                return outcome
         transaction = context.transaction = self.transaction()
         if past is None:
             transaction.begin_statement()
@@ -421,39 +450,8 @@ class Session(SessionState):
         planning = readiness.Replanner(self, prepared, executable)
         if prepared.kind == "select":
             return Outcome("SELECT", prepared.columns, batches=await executable.open(context, params, wanted, planning))
-        running = executable.run(context, params, 0, planning)
-        changed = await (preemptible(running) if brief else running)
+        changed = await executable.run(context, params, 0, planning)
         return returned(prepared.tag, prepared.columns, changed.count, changed.rows)
-
-    async def _run_by_key(
-        self, prepared: Prepared, executable: Executable, context: ExecContext, params: Sequence[Any]
-    ) -> Outcome | None:
-        """Read or change the newest version of one row, without a snapshot. None: nothing was changed.
-
-        The row may have been committed together with DDL while it was waited for, so the plan is checked afterwards.
-        """
-        catalog, short, one_row = self.instance.catalog, executable.short, executable.one_row
-        transaction: Transaction | None = None
-        if short is None or not self._reads_newest():
-            transaction = context.transaction = self.transaction()
-            transaction.begin_statement()
-        try:
-            if not self._try_lock_tables(prepared):
-                return None
-            if short is not None and (transaction is None or transaction.sees_newest):
-                rows = await short.read_latest(transaction, catalog, context, params)
-                return Outcome("SELECT", prepared.columns, rows=rows) if self.is_current(prepared) else None
-            if one_row is None or self.read_only or not await one_row.lock(context, params):
-                return None
-            changed = one_row.change_locked(context, params) if self.is_current(prepared) else None
-            return None if changed is None else _changed(prepared, changed)
-        except QueryError:
-            if short is None or self.is_current(prepared):
-                raise
-            return None  # the new row may have been too much for the old plan
-        finally:
-            if transaction is None:
-                self._unlock()
 
     async def fetch_all(self, outcome: Outcome) -> tuple[list[Row], str]:
         """All rows of an outcome, and its command tag."""

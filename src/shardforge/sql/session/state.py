@@ -150,7 +150,11 @@ class SessionState(Process):
 
     def is_current(self, prepared: Prepared) -> bool:
         """Whether it is fresh, and its context has the present catalog too: a row may name any object."""
-        return self._context_version == self.names().version and self.is_fresh(prepared)
+        return self.has_same_catalog() and self.is_fresh(prepared)
+
+    def has_same_catalog(self) -> bool:
+        """Whether no definition has changed since the last `context_for`."""
+        return self._context_version == self.names().version
 
     def refreshed(self, prepared: Prepared) -> Prepared:
         """`prepared`, made again when the catalog or the settings it was bound to have changed since.

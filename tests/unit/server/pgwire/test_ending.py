@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.errors import TransactionError
 from shardforge.node import Node
-from shardforge.txn.transaction import Transaction
+from shardforge.txn.commit import CommitProcess
 from tests.inprocess import run as run_sql
 from tests.inprocess import running_node, session_of
 from tests.peers import until
@@ -28,22 +28,16 @@ async def test_nothing_is_acknowledged_before_its_commit_has_ended(monkeypatch: 
         client = await connect(node)
         await client.execute("CREATE TABLE t (id int PRIMARY KEY)")
         insert = await client.prepare("INSERT INTO t VALUES ($1)")
-        gate, reached = asyncio.Event(), asyncio.Event()
-        commit = Transaction.commit
-
-        async def held(transaction: Transaction) -> None:
-            reached.set()
-            await gate.wait()
-            await commit(transaction)
-
-        monkeypatch.setattr(Transaction, "commit", held)
+        held: list[CommitProcess] = []
+        monkeypatch.setattr(CommitProcess, "begin", lambda process: held.append(process))
         told = asyncio.create_task(insert.fetch(1))
-        await reached.wait()
+        await until(lambda: held)
         monkeypatch.undo()
         other = await connect(node)
         assert await other.fetchval("SELECT count(*) FROM t") == 0
         assert not told.done()
-        gate.set()
+        for process in held:
+            process.begin()
         await told
         assert await other.fetchval("SELECT count(*) FROM t") == 1
         await other.close()

@@ -145,7 +145,7 @@ async def test_a_locked_row_is_waited_for() -> None:
         prepared = other.prepare("UPDATE t SET v = v * 2 WHERE id = 1")
         assert prepared is not None
         other.begin_statement(prepared.text)
-        assert other.try_run(prepared, ()) is None
+        assert other.try_run(prepared, ()).waits
         waiting = asyncio.ensure_future(run(other, prepared.text))
         assert node.instance is not None
         while not node.services.leaders.waits:  # noqa: ASYNC110 - another task's

@@ -2,6 +2,7 @@
 
 A plan qualifies when it only reads tables, and none of its expressions may wait or give another value the second time.
 Whatever is not known without waiting, takes long, or turns out to be many rows is declined, and runs the ordinary way.
+A query of one key needs no cursors either, and can go on when its row has come from elsewhere.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ from typing import Any, Final
 from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.execute.context import ExecContext, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
+from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import Transaction
-from shardforge.txn.newest import Latest, Newest
-from shardforge.txn.transaction import Definitions
+from shardforge.txn.newest import Newest
 
 INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 
@@ -38,35 +39,34 @@ class AtOnce:
         self._root = root
         self.reads_one_key = reads_one_key
         scan = root.first_scan()
-        self._one_key = (
-            scan.access if reads_one_key and isinstance(scan, TableScanOperator) and scan.access.single else None
-        )
+        self._by_key = scan if reads_one_key and isinstance(scan, TableScanOperator) else None
         self._left_out = 0
 
     def try_rows(
         self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
-    ) -> list[Row] | None:
+    ) -> list[Row] | MissingRow | None:
         """The rows, in a transaction or outside any; None when it takes the ordinary way."""
         if self._left_out:
             self._left_out -= 1
             return None
         if transaction is not None and transaction.snapshot:
             return self._tried(Run(context, params, transaction))
+        if self._by_key is not None:
+            try:
+                return tried(_by_key, self, self._by_key, transaction, context, params)
+            except DeclinedError:
+                return None
         newest = context.newest
         if newest is None:
             newest = context.newest = Newest(context.coordinator)
         newest.enter(transaction)
         try:
-            run, access = Run(context, params, newest), self._one_key
-            if access is not None and newest.may_lack and newest.lacks(access.key((), run)):
-                return None
-            return self._tried(run)
+            return self._tried(Run(context, params, newest))
         finally:
             newest.enter(None)
 
     def _tried(self, run: Run) -> list[Row] | None:
-        if not self.reads_one_key:
-            run.seen_max, run.has_seen = READ_MAX, _decline
+        run.seen_max, run.has_seen = READ_MAX, _decline
         try:
             rows: list[Row] = tried(_stepped, self._root, run)  # without a snapshot, nobody may commit meanwhile
         except DeclinedError:
@@ -78,16 +78,26 @@ class AtOnce:
         self._left_out = LEFT_OUT
         return None
 
-    async def read_latest(
-        self, transaction: Transaction | None, definitions: Definitions, context: ExecContext, params: Sequence[Any]
-    ) -> list[Row]:
-        """The rows as they are now, in a transaction or outside any. Requires: `reads_one_key`."""
-        if context.newest is not None:
-            context.newest.missing = None
-        rows: list[Row] = []
-        view = Latest(context.coordinator, transaction, definitions)
-        await _collect(self._root.open(Run(context, params, view)), rows)
-        return rows
+    def rows_of(self, context: ExecContext, ctx: Parameters, key: bytes, value: bytes | None) -> list[Row]:
+        """The result of a query that `reads_one_key`, for the value of that key."""
+        assert self._by_key is not None, "it reads one key"
+        context.usage.of(self._by_key.access.used).count_lookup(value)
+        return [] if value is None else self._root.rows_of_pair(key, value, ctx)
+
+
+def _by_key(
+    query: AtOnce, scan: TableScanOperator, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
+) -> list[Row] | MissingRow | None:
+    ctx = Parameters(context, params)
+    key = scan.row_key(ctx)
+    if key is None:
+        return []
+    entry = context.coordinator.try_newest(key) if transaction is None else transaction.try_newest(key)
+    if entry is not None:
+        return query.rows_of(context, ctx, key, entry[1])
+    if transaction is None or (transaction.sees_newest and not transaction.has_changed(key)):
+        return MissingRow(context, ctx, key)
+    return None
 
 
 def _decline(run: Run) -> None:

@@ -3,8 +3,8 @@
     key encode -> lock -> assignments, entries and RETURNING (`row_functions`) -> the transaction's writes
 
 A plan qualifies when one row is all that it can concern: no foreign key is to be checked, no trigger fires and no
-expression may have to wait. Where the row's lock is another's, it is waited for (`lock`). What else may come, such as
-a duplicate key or a step of a published table's journal, is left to the operator (`update`, `insert`).
+expression may have to wait. Where the row's lock takes a call, the session makes that (`MissingRow`). What else may
+come, such as a duplicate key or a step of a published table's journal, is left to the operator (`update`, `insert`).
 
 Invariant: whatever a change raises or however it declines, it has written nothing and may be tried again: the write is
 its last step, and a lock that it took stays with the transaction as if it had been taken by the operator.
@@ -16,18 +16,17 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from shardforge.scheduler.yielding import DeclinedError, tried
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.constraints.basic import RowRules
 from shardforge.sql.execute.context import ExecContext, Row
 from shardforge.sql.execute.dml.journal import is_step
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.expressions import Function
-from shardforge.sql.execute.fastpath.parameters import Parameters
+from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
 from shardforge.sql.execute.generated.source import Generated
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.usage import Counts
-from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
+from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Target
@@ -49,25 +48,8 @@ class OneRow(ABC):
         self._published = target.journal is not None
 
     @abstractmethod
-    def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
-        """The RETURNING row of the changed row, if there is one; None when nothing was written: it takes `lock`."""
-
-    async def lock(self, context: ExecContext, params: Sequence[Any]) -> bool:
-        """Wait for the row's lock. Returns whether `change_locked` is worth it; if not, it takes the operator."""
-        transaction = context.transaction
-        assert transaction is not None, "a statement runs in a transaction"
-        return not transaction.writes.large and await self._wait(transaction, Parameters(context, params))
-
-    def change_locked(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
-        """As `try_change`, amid which nobody else runs. None: it takes the operator."""
-        try:
-            return tried(self.try_change, context, params)
-        except DeclinedError:
-            return None
-
-    async def _wait(self, transaction: Transaction, ctx: Parameters) -> bool:
-        """Return when `try_change` may be tried again; False: only the operator can tell."""
-        return False
+    def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | MissingRow | None:
+        """The RETURNING row of the changed row, if any. None: nothing was written, and it takes the operator."""
 
     def entries(
         self, transaction: Transaction, key: bytes, old: Row | None, new: Row | None, ctx: Parameters
@@ -108,10 +90,10 @@ def has_plain_entries(indexes: Sequence[IndexWriter]) -> bool:
     return all(one.index.state == "public" and not one.inverted and not one.index.guarded for one in indexes)
 
 
-class _ByKey(OneRow):
+class ChangeByKey(OneRow):
     """The row that a condition on the whole primary key finds, locked."""
 
-    __slots__ = ("_access", "_filter", "_reader", "_strength", "_table", "_used")
+    __slots__ = ("_access", "_filter", "_reader", "_table", "_used", "strength")
 
     def __init__(
         self, scan: TableScanOperator, target: Target, strength: LockStrength, indexes: Sequence[IndexWriter]
@@ -122,9 +104,9 @@ class _ByKey(OneRow):
         self._access: AccessReader = scan.access
         self._reader: RowReader = scan.reader
         self._filter = scan.filter
-        self._strength = strength
+        self.strength = strength
 
-    def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | None:
+    def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | MissingRow | None:
         """See `OneRow`."""
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"
@@ -134,40 +116,33 @@ class _ByKey(OneRow):
             return []
         if self._published and is_step(transaction, key):
             return None
-        value: bytes | None = None
-        wanted = True
-        if self._filter is not None:  # a row that fails the condition must not be locked
-            newest = transaction.try_newest(key)
-            if newest is None:
-                return None
-            value = newest[1]
-            wanted = value is not None and bool(self._filter([self._reader.row(key, value)], ctx))
-        if wanted:
-            lock = transaction.try_lock(key, self._strength, WaitPolicy.EXISTING)
-            if lock is None or (self._filter is not None and lock.value != value):
-                return None
-            value = lock.value
-        found = context.usage.of(self._used)
-        found.scans += 1
-        if value is None:
+        if self._filter is None:
+            lock = transaction.try_lock(key, self.strength, WaitPolicy.EXISTING)
+            if lock is not None:
+                return self.change_locked(context, ctx, key, lock.value)
+            return MissingRow(context, ctx, key) if transaction.sees_newest and transaction.row_locks.is_plain else None
+        newest = transaction.try_newest(key)  # a row that fails the condition must not be locked
+        if newest is None:
+            return None
+        value = newest[1]
+        if value is None or not self._filter([self._reader.row(key, value)], ctx):
+            context.usage.of(self._used).count_lookup(value)
             return []
-        found.rows_read += 1
-        if not wanted:
+        lock = transaction.try_lock(key, self.strength, WaitPolicy.EXISTING)
+        return None if lock is None or lock.value != value else self.change_locked(context, ctx, key, value)
+
+    def change_locked(self, context: ExecContext, ctx: Parameters, key: bytes, value: bytes | None) -> list[Row] | None:
+        """The rest of `try_change`, once the row is locked or known to be absent."""
+        transaction = context.transaction
+        assert transaction is not None, "a statement runs in a transaction"
+        context.usage.of(self._used).count_lookup(value)
+        if value is None:
             return []
         returned = self._change(transaction, key, value, ctx)
         if returned is None:
             return None
         self._count(context.usage.of(self._table))
         return [returned]
-
-    async def _wait(self, transaction: Transaction, ctx: Parameters) -> bool:
-        """See `OneRow`: the row is locked when this returns."""
-        if transaction.isolation is not Isolation.READ_COMMITTED or self._filter is not None:
-            return False
-        key = self._access.key((), ctx)
-        if key is not None:
-            await transaction.lock([key], self._strength, WaitPolicy.EXISTING)
-        return True
 
     @abstractmethod
     def _change(self, transaction: Transaction, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
@@ -178,7 +153,7 @@ class _ByKey(OneRow):
         """Count such a change of the table."""
 
 
-class UpdateByKey(_ByKey):
+class UpdateByKey(ChangeByKey):
     """UPDATE of a row that keeps its key."""
 
     __slots__ = ("_update",)
@@ -205,7 +180,7 @@ class UpdateByKey(_ByKey):
         counts.updated += 1
 
 
-class DeleteByKey(_ByKey):
+class DeleteByKey(ChangeByKey):
     """DELETE of a row that no foreign key can refer to."""
 
     __slots__ = ("_old", "_returning")

@@ -17,3 +17,14 @@ class Parameters:
         self.eval = context.eval
         self.params = params
         self.outer: dict[Any, Any] = {}
+
+
+class MissingRow:
+    """The only row of a statement, for which its leader has to be asked. The statement goes on from here."""
+
+    __slots__ = ("context", "ctx", "key")
+
+    def __init__(self, context: ExecContext, ctx: Parameters, key: bytes) -> None:
+        self.context = context
+        self.ctx = ctx
+        self.key = key

@@ -68,6 +68,10 @@ class Operator(ABC):
         """The scan of a table with which each execution begins, if there is one."""
         return None
 
+    def rows_of_pair(self, key: bytes, value: bytes, ctx: Any) -> list[Row]:
+        """Its rows for one stored row, without a cursor. Requires: it is a scan by primary key, or projects one."""
+        raise AssertionError("it needs a cursor")
+
     def announce_to(self, expectant: Expectant) -> None:
         """Tell the operator above of the rows that are read ahead (`read_ahead`). Most operators know of none."""
         del expectant
@@ -252,6 +256,10 @@ class Project(Operator):
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
+
+    def rows_of_pair(self, key: bytes, value: bytes, ctx: Any) -> list[Row]:
+        rows = self._source.rows_of_pair(key, value, ctx)
+        return rows if self._renames or not rows else self._project(rows, ctx)
 
     def open(self, run: Run) -> Cursor:
         source = self._source.open(run)

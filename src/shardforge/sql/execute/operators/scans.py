@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
@@ -90,6 +91,14 @@ class TableScanOperator(Operator):
         if unsettled is not None and inverted is not None and inverted.is_exact(run):
             return unsettled.rows(found, run)
         return self._condition.rows(found, run)
+
+    def row_key(self, ctx: Any) -> bytes | None:
+        """The key of a scan by one primary key; None: no row can pass."""
+        return self.access.key((), ctx) if self._constant is None or self._constant((), ctx) else None
+
+    def rows_of_pair(self, key: bytes, value: bytes, ctx: Any) -> list[Row]:
+        found, condition = [(key, value)], self._condition
+        return condition.rows(found, ctx) if self.fetches else condition.passing(self._of_entries(found), ctx)
 
     def aligned_rows(self, found: Pairs, run: Run) -> list[Row | None]:
         """The row of each pair; None where it does not pass."""
@@ -199,11 +208,9 @@ class _OneRow(Cursor):
         if key is None:
             return None
         value = await run.reader.get(key)
-        counts = run.exec.usage.of(scan.access.used)
-        counts.scans += 1
+        run.exec.usage.of(scan.access.used).count_lookup(value)
         if value is None:
             return None
-        counts.rows_read += 1
         run.see(1)
         return scan.rows([(key, value)], run) or None
 

@@ -31,6 +31,7 @@ from shardforge.sql.session.commands.ddl_context import begin_ddl
 from shardforge.sql.session.copy import statement as copying
 from shardforge.sql.session.leftovers import forget_leftovers
 from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.parked import Parked
 from shardforge.sql.session.settings import restricted
 from shardforge.sql.session.settings.parameters import parameter
 from shardforge.sql.session.settings.roles import SESSION
@@ -118,11 +119,13 @@ def run(session: Session, prepared: Prepared, params: Sequence[Any]) -> Awaitabl
     return _ddl(session, prepared)
 
 
-def try_run(session: Session, prepared: Prepared) -> Outcome | None:
-    """Carry out a BEGIN outside a block that asks for what is so anyway; None, and nothing done, for anything else."""
-    if prepared.kind != "transactionstmt" or session.in_block:
+def try_run(session: Session, prepared: Prepared) -> Outcome | Parked | None:
+    """`Session.try_run` for a plain COMMIT, and for a BEGIN that asks for what is so anyway."""
+    if prepared.kind != "transactionstmt":
         return None
     node = prepared.node["TransactionStmt"]
+    if session.in_block:
+        return session.park_commit() if node["kind"] == "TRANS_STMT_COMMIT" and not node.get("chain") else None
     tag = _BEGIN_TAGS.get(node["kind"])
     if tag is None:
         return None

@@ -1,0 +1,175 @@
+"""The simple query protocol: the statements of a text, and their implicit commit.
+
+A text that the plan cache knows goes as far as it can without a coroutine, and `finish` goes on from there.
+Source: PostgreSQL 15, chapter 55.2.2.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from time import perf_counter
+from typing import TYPE_CHECKING
+
+from shardforge.errors import QueryError
+from shardforge.scheduler import fast_paths, yielding
+from shardforge.server.formats import LARGE_BYTES
+from shardforge.server.pgwire import backend, frontend
+from shardforge.server.pgwire.extended import Extended
+from shardforge.server.pgwire.streaming import stream
+from shardforge.sql.execute.reshaping import run_undescribed
+from shardforge.sql.parse.backslashes import with_escapes
+from shardforge.sql.session.commands.explain import is_generic_explain
+from shardforge.sql.session.commands.prepared_sql import fetches_binary
+from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.parked import Parked
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.replication import commands as replication
+from shardforge.sql.session.scripts import statements
+
+if TYPE_CHECKING:
+    from shardforge.server.pgwire.connection import Connection
+    from shardforge.server.pgwire.conversation import Conversation
+
+
+class _Stage(enum.Enum):
+    """What a Query needs next."""
+
+    BEGINNING = 0
+    STATEMENTS = 1
+    COMMIT = 2
+
+
+class Simple:
+    """The Query messages of one connection."""
+
+    def __init__(
+        self, connection: Connection, conversation: Conversation, extended: Extended, *, replicates: bool
+    ) -> None:
+        self._connection = connection
+        self._conversation = conversation
+        self._extended = extended
+        self._session = extended.session
+        self._output = extended.output
+        self._replicates = replicates
+        self._stage = _Stage.BEGINNING
+        self._known: Prepared | None = None
+        """The text's statement, if the plan cache has it."""
+        self._unsent: Outcome | None = None
+        """Its outcome, if the rows could not be sent at once. A change must not run again."""
+
+    @property
+    def is_begun(self) -> bool:
+        """Whether a Query is half done."""
+        return self._stage is not _Stage.BEGINNING
+
+    def try_answer(self, body: bytes) -> bool:
+        """Whether a Query is answered without waiting. If not, it may be half done, and may be parked."""
+        if len(body) > LARGE_BYTES or self._replicates or not self._extended.try_drop_unnamed():
+            return False
+        text = self._begin(frontend.read_query(body))
+        self._conversation.begin_answers(body, self._output.position())
+        self._stage = _Stage.STATEMENTS
+        try:
+            return self._try_run(text)
+        except Exception as error:  # noqa: BLE001
+            fast_paths.failures.note(error)
+            return False  # it fails again, or takes long
+
+    def _begin(self, text: str) -> str:
+        session = self._session
+        if session.settings.backslashes_escape:
+            text = with_escapes(text)
+        self._conversation.kind = "other"
+        session.prepared.pop("", None)
+        self._extended.empty.discard("")
+        session.begin_statement(text)
+        return text
+
+    def _try_run(self, text: str) -> bool:
+        known = self._known = self._session.cached(text)
+        if known is None or known.parameter_types:
+            return False
+        conversation = self._conversation
+        conversation.kind, conversation.began = known.kind, perf_counter()
+        outcome = conversation.unless_parked(self._session.try_run(known, ()))
+        return outcome is not None and self.try_go_on(outcome)
+
+    def try_go_on(self, outcome: Outcome) -> bool:
+        """As `try_answer`, once the statement or its commit has an outcome."""
+        if self._known is not None:
+            self._unsent = outcome
+            self._answer_with(outcome)
+            known, self._known, self._unsent, self._stage = self._known, None, None, _Stage.COMMIT
+            self._conversation.log_done(known)
+        if not self._session.settled:
+            self._conversation.parked = self._session.park_commit()
+            return False
+        self._conversation.ready()
+        self._stage = _Stage.BEGINNING
+        return True
+
+    def _answer_with(self, outcome: Outcome) -> None:
+        output = self._output
+        if outcome.columns is not None:
+            output.add_rows(outcome.packed_rows or (), output.shape(outcome.columns, ()), described=True)
+        output.complete(outcome.tag)
+
+    async def finish(self, body: bytes, parked: Parked | None) -> None:
+        """Do what `try_answer` has left of a Query, which may be all."""
+        stage, known, outcome, text = self._stage, self._known, self._unsent, self._session.query
+        self._stage, self._known, self._unsent = _Stage.BEGINNING, None, None
+        if stage is _Stage.BEGINNING:
+            self._conversation.begin_answers(body, self._output.position())
+            await self._extended.drop("")
+            text = self._begin(await yielding.run_preemptible(frontend.read_query, body))
+        if parked is not None:
+            outcome = await parked.wait()
+        if self._replicates and replication.is_command(text):
+            await self._replication_command(text)
+            return
+        if known is not None and outcome is not None:
+            await yielding.preemptible(self._send(known, outcome))
+        elif stage is not _Stage.COMMIT:
+            await yielding.preemptible(self._script(text, known, waited=parked is not None))
+        await self._session.finish_implicit()
+
+    async def _replication_command(self, text: str) -> None:
+        found = await yielding.preemptible(replication.run(self._session, text))
+        if isinstance(found, Outcome):
+            self._answer_with(found)
+        else:
+            self._conversation.timer.stop()  # a stream is no statement
+            await stream(self._connection, self._output, found)
+
+    async def _script(self, text: str, known: Prepared | None, *, waited: bool) -> None:
+        """Run the statements of a text. `waited`: the only one was parked in vain, and that time counts."""
+        session, conversation = self._session, self._conversation
+        empty = True
+        async for prepared in statements(session, text, known):
+            if not empty:
+                conversation.statements += 1
+            empty = False
+            if self._connection.cancelled:
+                raise asyncio.CancelledError  # it came amid a commit, which ended first
+            if not waited:
+                conversation.kind, conversation.began = prepared.kind, perf_counter()
+            if prepared.parameter_types and not is_generic_explain(prepared):
+                raise QueryError("there is no parameter $1", "42P02")
+            await self._send(prepared, await run_undescribed(session.run, prepared, ()))
+        if empty:
+            self._output.add(backend.EMPTY_QUERY)
+
+    async def _send(self, prepared: Prepared, outcome: Outcome) -> None:
+        session, conversation = self._session, self._conversation
+        if outcome.copy_in is not None or outcome.copy_out is not None:
+            await conversation.copy(outcome)
+        else:
+            formats = (1,) if fetches_binary(session, prepared) else ()
+            if outcome.columns is not None:
+                self._output.row_description(outcome.columns, formats)
+            await self._output.send_outcome(outcome, outcome.columns, formats)
+        conversation.log_done(prepared)
+        if conversation.running:  # else nothing has waited yet, and the timer is still to be started
+            conversation.timer.stop()
+            conversation.timer.start(session.settings.statement_timeout_ms)
