@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Generic, TypeAlias, TypeVar
+from typing import Any, Generic, TypeAlias, TypeVar
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.waiting import settle
@@ -23,18 +23,23 @@ log = logging.getLogger("shardforge.shard")
 class Awaited:
     """A call under way, as its caller sees it."""
 
+    def __init__(self) -> None:
+        self._listener: Reply[Any] | None = None
+        self._worker: asyncio.Task[Any] | None = None
+
     def give_up(self) -> None:
-        """Want no reply any more. The call may still be carried out."""
-        raise NotImplementedError
+        """Want no reply any more, and cancel the task if there is one. The call may still be carried out."""
+        self._listener = None
+        if self._worker is not None:
+            self._worker.cancel()
 
 
 class Later(Awaited, Generic[T]):
     """An outcome for one listener."""
 
     def __init__(self) -> None:
+        super().__init__()
         self._settled_as: T | DatabaseError | None = None
-        self._listener: Reply[T] | None = None
-        self._worker: asyncio.Task[T] | None = None
 
     def then(self, reply: Reply[T]) -> Awaited | None:
         """Set the listener. None: it has got the outcome already."""
@@ -62,12 +67,6 @@ class Later(Awaited, Generic[T]):
             self.settle(task.result())
         else:
             self.settle(error if isinstance(error, DatabaseError) else internal_error())
-
-    def give_up(self) -> None:
-        """Drop the listener, and cancel the task if there is one."""
-        self._listener = None
-        if self._worker is not None:
-            self._worker.cancel()
 
     async def wait(self) -> T:
         """Be the listener: return the answer, or raise the error. A cancellation gives up."""

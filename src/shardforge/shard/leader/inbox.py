@@ -155,6 +155,6 @@ def _encoded(outcome: Answer | DatabaseError) -> bytes | DatabaseError:
 
 def _requests_in(call: Call[Answer]) -> int:
     """The keys that `Leader.count` hears of. Those that no other node has sent count as the leader's own."""
-    if isinstance(call, (ReadKeys, LockFree)):
+    if type(call) is ReadKeys or type(call) is LockFree:
         return len(call.keys)
-    return len(call.spans) if isinstance(call, ScanSpans) else 1
+    return len(call.spans) if type(call) is ScanSpans else 1
