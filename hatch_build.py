@@ -45,8 +45,8 @@ COMPILED: Final = {
         "turns weights"
     ),
     "shard.leader": (
-        "commits endings garbage inbox leader local locking locks marks reads request_rate resolution service validation "
-        "verdicts"
+        "allocation commits endings garbage inbox leader local locking locks marks reads request_rate resolution "
+        "service validation verdicts"
     ),
     "shard.oracle": "authority client cluster_time timeline timestamps",
     "sql.bulk": "framing",
@@ -78,8 +78,8 @@ COMPILED: Final = {
     "storage.wal": "format index log",
     "telemetry": "counters statement_tallies",
     "txn": (
-        "commit conditional_locks coordinator membership newest point_reads read_views reader row_locks rows scan "
-        "snapshots spans states transaction writes"
+        "attempt commit conditional_locks coordinator membership newest point_reads read_views reader row_locks rows "
+        "scan snapshots spans states transaction writes"
     ),
     "txn.stale": "reader store",
 }

@@ -25,6 +25,7 @@ import pytest
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
+from shardforge.shard.command import Outcome, Prepare
 from shardforge.shard.descriptor import initial_shards
 from shardforge.shard.files import MemoryFiles
 from shardforge.shard.leader.leader import Leader
@@ -460,10 +461,16 @@ def acknowledged_before_it_is_durable(monkeypatch):
 
 
 def commit_record_before_the_prepares(monkeypatch):
-    async def hasty(self, command, holder=None):
-        self.defer(command, lambda _: None)
+    propose = Leader.propose
 
-    monkeypatch.setattr(Leader, "log", hasty)
+    def hasty(self, command, done, stored=None):
+        if isinstance(command, Prepare):
+            self.defer(command, lambda _: None)
+            done(Outcome.APPLIED)
+        else:
+            propose(self, command, done, stored)
+
+    monkeypatch.setattr(Leader, "propose", hasty)
 
 
 def writes_before_the_resolution_of_what_is_there(monkeypatch):

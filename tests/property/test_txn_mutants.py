@@ -213,10 +213,10 @@ def locks_are_not_claimed(monkeypatch):
 def a_lost_answer_counts_as_a_refusal(monkeypatch):
     """R5: the entry may have been applied."""
 
-    async def aborted(_self):
-        return ABORTED
+    async def aborted(self, _timestamp):
+        self._conclude(ABORTED)
 
-    monkeypatch.setattr(CommitProcess, "_applied_here", aborted)
+    monkeypatch.setattr(CommitProcess, "_look_for_version", aborted)
 
 
 MUTANTS: list[tuple[Callable[[pytest.MonkeyPatch], None], type[Exploration], Isolation]] = [

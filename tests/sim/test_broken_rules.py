@@ -151,7 +151,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "a lease without a quorum": (a_leader_is_replaced_unawares, patch.object(Lease, "held", lambda _: True)),
     "a lost answer taken for a commit": (
         a_commit_is_lost_with_its_leader,
-        mutated(CommitProcess._decide, "  decided = None", "  return Committed(self._coordinator.oracle.last)"),
+        mutated(CommitProcess._ask_for_record, "RETRY", "Committed(self._coordinator.oracle.last)"),
     ),
     "replicas that are not waited for": (
         a_replica_lags_behind_a_read_index,

@@ -16,6 +16,7 @@ from shardforge.shard.application import Application
 from shardforge.shard.client import Shard
 from shardforge.shard.files import MemoryFiles
 from shardforge.shard.leader import commits, endings, locking, reclaim, validation
+from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.marks import PendingCommit
@@ -29,6 +30,7 @@ from shardforge.shard.split import Division
 from shardforge.sql.execute.constraints.referring_rows import ReferringRows
 from shardforge.sql.session.session import Session
 from shardforge.storage.memory import MemoryEngine
+from shardforge.txn import attempt
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.records import SpentRecords
 from shardforge.txn.row_locks import RowLocks
@@ -37,9 +39,9 @@ from tests.sim import commit_scenes as scenes
 from tests.sim.mutation import mutated
 
 COMMIT, FORK = Transaction.commit, MemoryFiles.fork
-MARKS = "if None in await ask_all(marks):"
-DRAWN = "oracle.try_next() or await oracle.next()"
-WITHOUT_A_MARK = "leader.pending.commits.get(txn)", "leader.pending.commits.get(txn) or PendingCommit(txn, 0, [])"
+PREWRITE, ALLOCATE = "call_all(calls, self._prewritten)", "self._coordinator.oracle.allocate"
+MARK = "self.leader.pending.commits.get(self._holder.txn)"
+WITHOUT_A_MARK = MARK, f"{MARK} or PendingCommit(self._holder.txn, 0, [])"
 NO_ROSTER = "start in self.oracle.members and ", ""
 
 
@@ -97,22 +99,33 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "time before marks": (
         scenes.a_snapshot_begins_before_the_intents,
-        mutated(CommitProcess._mark, DRAWN, "drawn", MARKS, f"drawn = {DRAWN}\n        {MARKS}"),
+        mutated(
+            CommitProcess._prewrite,
+            PREWRITE,
+            f"{ALLOCATE}(1, lambda at: call_all(calls, lambda _: self._allocated(at)))",
+        ),
     ),
     "the deciding shard marked last": (
         scenes.a_snapshot_begins_before_the_anchor_is_marked,
-        mutated(CommitProcess._mark, "(marks)", "(marks[1:])", DRAWN, f"({DRAWN}, await ask_all(marks[:1]))[0]"),
+        mutated(
+            CommitProcess._prewrite,
+            PREWRITE,
+            f"call_all(calls[1:], lambda _: {ALLOCATE}(1, "
+            "lambda at: call_all(calls[:1], lambda _: self._allocated(at))))",
+        ),
     ),
     "marks are renewed": (
         scenes.a_copy_of_a_mark_comes_after_the_timestamp,
         mutated(
-            commits._mark, "if commit is None:", "if commit: commit.floor = leader.oracle.last\n    if not commit:"
+            Decision._try_mark,
+            "if commit is None:",
+            "if commit: commit.floor = leader.oracle.last\n        if not commit:",
         ),
     ),
     "commits without marks go on": (
         scenes.a_reader_takes_the_marks_of_a_silent_process,
         mutated(Orphans._ask, "lock_epoch = await leader.oracle.next()", "return leader.pending.clear()"),
-        mutated(commits._decide, *WITHOUT_A_MARK),
+        mutated(Decision._standing_commit, *WITHOUT_A_MARK),
     ),
     "any term accepted": (
         scenes.a_commit_comes_again_to_a_later_tenure,
@@ -121,9 +134,11 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "checks before time": (
         scenes.a_row_that_was_read_changes_before_the_timestamp,
         mutated(
-            CommitProcess._attempt,
-            "self._prepared = True",
-            "self._prepared = await self._check(checks, lock_epochs, INFINITY)",
+            CommitProcess._make,
+            "self._prewrite()",
+            "checks, attempt.checks = attempt.checks.items(), {}; "
+            "calls = [(shard, Check(transaction.id, INFINITY, INFINITY, some[0])) for shard, some in checks if some]; "
+            "call_all(calls, lambda _: self._prewrite())",
         ),
     ),
     "absent rows are not checked": (
@@ -132,7 +147,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "locked rows not checked": (
         scenes.a_child_loses_its_lock_on_a_parent_in_another_shard,
-        mutated(CommitProcess._checks, "if key not in values", "if False"),
+        mutated(attempt._checks, "if key not in values", "if False"),
     ),
     "locks without writes not checked": (
         scenes.a_transaction_without_writes_loses_its_lock,
@@ -148,7 +163,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "locks checked too early": (
         scenes.a_lock_is_lost_while_the_leader_draws_the_timestamp,
-        mutated(commits._decide, "leader.check_holder(", "(", "check_locks(", "(", *WITHOUT_A_MARK),
+        mutated(Decision._standing_commit, "self._check()", "pass", *WITHOUT_A_MARK),
     ),
     "lost locks taken again": (
         scenes.a_parent_gets_a_child_while_its_delete_has_no_lock,
@@ -185,7 +200,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "refusals are believed": (
         scenes.a_commit_loses_its_answer_and_then_its_locks,
-        mutated(CommitProcess._decide, "  decided = None", "  return RETRY"),
+        mutated(CommitProcess._ask_for_record, "await self._insist(", "Decided(None) or ("),
     ),
     "no record of aborts": (
         scenes.a_decision_comes_after_its_intents_were_dropped,
@@ -193,7 +208,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "the record moves": (
         scenes.a_process_dies_after_its_second_attempt,
-        mutated(CommitProcess._parts, "self._anchor or ", "", "[1][0][0]", "[1][-1 if self._anchor else 0][0]"),
+        mutated(attempt.Attempt.__init__, "earlier.anchor", "self.parts[router.shard_of(earlier.anchor)][-1][0]"),
     ),
     "records go at once": (
         scenes.records_are_removed_beside_an_intent,

@@ -110,6 +110,7 @@ class Host:
         self.leases_asked = 0
         self._rest = Rest(AT_REST_NS)
         self._timing = options.timing
+        self.turns = Turns(clock)
         self._with = ReplicaContext(
             node,
             clock,
@@ -126,7 +127,7 @@ class Host:
             self._keeps_logs,
             self.disk,
             CacheMemory(options.cache_bytes),
-            Turns(clock),
+            self.turns,
         )
         network.on_lost(self._on_lost)
         States(network, self.find, self.snapshots)

@@ -3,8 +3,8 @@
     one shard:    OnePhaseCommit
     several:      Prewrite in all at once -> timestamp -> Check -> Decide at the anchor -> Finish
 
-Writes that are too many for one command are streamed first. Rows that come in files are sent between the timestamp and
-the decision. Nothing that happens to the session stops an attempt.
+Each step is the reply to the one before. Only long work takes a task: streaming writes that are too many for one
+command, sending files, and asking after a lost answer. Nothing that happens to the session stops an attempt.
 Invariant: once the deciding call is sent, only its own answer or the anchor's next leader says what became of it. A new
 attempt begins only when the last one is known to have had no effect.
 """
@@ -13,36 +13,33 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, cast
+from collections.abc import Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.ids import INFINITY, META_SHARD, Timestamp
-from shardforge.scheduler.yielding import each, preemptible
-from shardforge.shard.client import Shard, ask_all
-from shardforge.shard.command import KeyValue, Outcome
-from shardforge.shard.descriptor import Span
-from shardforge.shard.leader.local import CHECKS_A_TURN, LOCKS_A_TURN, LocalLeader, lost_locks
+from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible
+from shardforge.shard.client import call_all
+from shardforge.shard.leader.local import Decision, lost_locks
 from shardforge.shard.leader.messages import (
+    Answer,
     Call,
     Check,
     Decide,
     Decided,
     Describe,
-    Found,
+    Done,
     Inquire,
     MovedError,
     OnePhaseCommit,
     Prewrite,
     ReadKeys,
-    Reads,
 )
 from shardforge.shard.leader.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
-from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command, largest_value
+from shardforge.shard.weights import fits_one_command
+from shardforge.txn.attempt import Attempt
 from shardforge.txn.bulk.loaded import announce_loaded, stage
-from shardforge.txn.bulk.streamed import stream
-from shardforge.txn.row_locks import current_shards
-from shardforge.txn.rows import ReadSet
+from shardforge.txn.bulk.streamed import Streamed, stream
 from shardforge.txn.states import TxnState
 
 if TYPE_CHECKING:
@@ -51,8 +48,9 @@ if TYPE_CHECKING:
 
 LARGE: Final = 4_000
 """A transaction with more writes streams them, and so lets others run."""
-READS_A_CALL: Final = 2_000
 AGAIN_SECONDS: Final = 0.2
+
+A = TypeVar("A", bound=Answer)
 
 _log = logging.getLogger("shardforge.txn")
 
@@ -66,8 +64,10 @@ def unknown_outcome() -> TransactionError:
     )
 
 
-def _unreachable(error: DatabaseError) -> TransactionError:
+def _for_client(error: DatabaseError) -> DatabaseError:
     """Programs repeat a transaction for 40001, and would take 57P03 for a lost connection."""
+    if error.sqlstate != "57P03":
+        return error
     return NoLeaderError(f"could not commit: {error.message}", "40001", hint=error.hint)
 
 
@@ -82,20 +82,23 @@ class CommitProcess:
         """Whether the client waits no more. It may have looked for the rows, and must not get them afterwards."""
         self._coordinator = coordinator
         self._transaction = transaction
-        self._anchor = b""
-        """The written key beside which the record is. It is chosen once."""
-        self._leader: LocalLeader | None = None
-        self._timestamp = Timestamp(0)
-        """The timestamp of an entry without a record; see `try_commit`."""
+        self._current: Attempt | None = None
+        self._local: Decision | None = None
+        """The deciding call of the attempt, where it may do without a record."""
         self._recorded = False
         self._prepared = False
         """Whether a shard may have intents."""
         self._reserved = Timestamp(0)
+        self._verdict: Verdict = ABORTED
+        self._refusal: DatabaseError | None = None
 
     def begin(self) -> None:
-        """Begin to commit."""
-        if not self._try_begin():
-            _ = self._coordinator.tasks.spawn(self._run())
+        """Make the first attempt."""
+        reads = self._transaction.reads
+        if self._needs_streaming() or (reads is not None and max(len(reads.keys), len(reads.spans)) > ROWS):
+            self._in_task(self._begin_slowly())
+        else:
+            self._make(Attempt(self._coordinator.router, self._transaction, None))
 
     def abandon(self) -> None:
         """The client waits no more. It gets no reply, and no further attempt begins."""
@@ -108,120 +111,27 @@ class CommitProcess:
             self._reply, self._given_up = None, error is not None
             reply(error)
 
-    # ---- one shard of this process, without a task -----------------------------------------------
+    def _in_task(self, step: Coroutine[Any, Any, None]) -> None:
+        """Run a step that takes long. It ends by taking the next step, or by raising a refusal."""
+        self._coordinator.tasks.spawn(step).add_done_callback(self._task_ended)
 
-    def _try_begin(self) -> bool:
-        transaction, router = self._transaction, self._coordinator.router
-        values, shards = transaction.writes.values, transaction.row_locks.shards
-        if len(shards) > 1 or self._is_large():
-            return False
-        writes: list[KeyValue] = list(values.items())
-        home = router.shard_of(writes[0][0])
-        leader = home.local
-        if leader is None or (shards and home not in shards) or not fits_one_command(writes) or self._is_early(home):
-            return False
-        for key, _ in writes:
-            if router.shard_of(key) is not home:
-                return False
-        reads: Reads | None = None
-        if transaction.reads is not None and transaction.snapshot:
-            reads = _few_reads(transaction.reads, transaction.snapshot, home.descriptor.span)
-            if reads is None:
-                return False
-        transaction.row_locks.enter(transaction, home)
-        self._leader = leader
-        self._timestamp = leader.try_commit(transaction.id, shards[home], writes, reads, self._ordered_here)
-        if self._timestamp:
-            self._anchor = writes[0][0]
-            transaction.become(TxnState.MARKING)
-        return self._timestamp > 0
-
-    def _ordered_here(self, outcome: Outcome) -> None:
-        leader = self._leader
-        assert leader is not None, "it has ordered the entry"
-        failure = leader.failure(outcome)
-        if failure is None:
-            self._coordinator.forget(self._transaction)
-            self._decided(Committed(self._timestamp))
-            self._answer(None)
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        error = unknown_outcome() if task.cancelled() else task.exception()
+        if error is None:
             return
-        if outcome is Outcome.NO_ROOM:
-            _ = self._coordinator.tasks.spawn(self._end(ABORTED, failure))
-            return
-        _ = self._coordinator.tasks.spawn(self._run())
+        if self._transaction.state in (TxnState.COMMITTING, TxnState.MARKING):
+            if isinstance(error, DatabaseError) and error.sqlstate != "40003":
+                self._refuse(error)
+                return
+            self._coordinator.forget(self._transaction)  # the leaders end what it has left
+        self._answer(unknown_outcome())
 
-    def _is_large(self) -> bool:
-        transaction = self._transaction
-        return (
-            transaction.streamed is not None
-            or len(transaction.writes.values) > LARGE
-            or len(transaction.locks) > LOCKS_A_TURN
-        )
+    # ---- an attempt, up to its decision ----------------------------------------------------------
 
-    def _is_early(self, home: Shard) -> bool:
-        """Whether the client is answered before a majority has the decision. The catalog and files wait for it."""
-        if not self._coordinator.asynchronous or self._transaction.streamed is not None:
-            return False
-        alone = home.local is not None and home.local.applied.replica.alone
-        return (
-            not alone
-            and home.id != META_SHARD
-            and all(shard.id != META_SHARD for shard in self._transaction.row_locks.shards)
-        )
-
-    # ---- attempts --------------------------------------------------------------------------------
-
-    async def _run(self) -> None:
-        refusal: DatabaseError | None = None
-        try:
-            try:
-                verdict = await self._applied_here() if self._timestamp else RETRY
-                while isinstance(verdict, Retry):
-                    large = self._is_large() or self._transaction.reads is not None
-                    verdict = await (preemptible(self._attempt()) if large else self._attempt())
-            except DatabaseError as error:
-                verdict, refusal = ABORTED, _unreachable(error) if error.sqlstate == "57P03" else error
-            if refusal is None or refusal.sqlstate != "40003":
-                await self._end(verdict, refusal)
-        finally:
-            if self._transaction.state in (TxnState.COMMITTING, TxnState.MARKING):  # the leaders end what it has left
-                self._coordinator.forget(self._transaction)
-            if self._reply is not None:
-                self._answer(None if self._transaction.committed else unknown_outcome())
-
-    async def _attempt(self) -> Verdict | Retry:
-        """One attempt. Raises a refusal."""
-        transaction, locks = self._transaction, self._transaction.row_locks
-        first = transaction.state is TxnState.COMMITTING
-        if not first and self._given_up:
-            return ABORTED
-        if first and self._needs_streaming():
-            await preemptible(stream(self._coordinator, transaction, everything=True))
-        parts = self._parts()
-        lock_epochs, home = dict(locks.present()), self._coordinator.router.shard_of(self._anchor)
-        checks = self._checks(lock_epochs)
-        reads = checks[home].pop() if checks.get(home) else None
-        if not checks.get(home):
-            checks.pop(home, None)
-        if any(shard.retired for shard in lock_epochs):  # others may have run amid a large transaction's work
-            return RETRY
-        if first:
-            transaction.become(TxnState.MARKING)
-        txn, early = transaction.id, self._is_early(home)
-        if len(parts) == 1 and not checks and parts[home] and not self._prepared:
-            return await self._decide(
-                home, OnePhaseCommit(txn, lock_epochs[home], self._anchor, parts[home], reads, early)
-            )
-        self._prepared = True
-        timestamp = await self._mark(parts, lock_epochs)
-        if isinstance(timestamp, Retry) or (checks and not await self._check(checks, lock_epochs, timestamp)):
-            return RETRY
-        streamed = transaction.streamed
-        if streamed is not None and streamed.source is not None:
-            staged = await stage(self._coordinator, transaction, streamed, timestamp, list(parts))
-            if not staged:
-                return RETRY
-        return await self._decide(home, Decide(txn, lock_epochs[home], self._anchor, timestamp, reads, early))
+    @property
+    def _attempt(self) -> Attempt:
+        assert self._current is not None, "an attempt has begun"
+        return self._current
 
     def _needs_streaming(self) -> bool:
         values = self._transaction.writes.values
@@ -229,177 +139,214 @@ class CommitProcess:
             return True
         return not fits_one_command(list(values.items()))
 
-    def _parts(self) -> dict[Shard, list[KeyValue]]:
-        """The writes of each shard; none where they were streamed. The first call chooses the anchor."""
-        transaction, router = self._transaction, self._coordinator.router
-        parts: dict[Shard, list[KeyValue]] = {}
-        if transaction.streamed is not None:
-            self._anchor = transaction.streamed.anchor
-            parts = {shard: [] for shard in current_shards(router, transaction.streamed.shards)}
-        else:
-            for write in transaction.writes.values.items():
-                parts.setdefault(router.shard_of(write[0]), []).append(write)
-            self._anchor = self._anchor or max(parts.items(), key=_fitness)[1][0][0]
-        for shard in parts:
-            transaction.row_locks.enter(transaction, shard)
-        return parts
+    async def _begin_slowly(self) -> None:
+        if self._current is None and self._needs_streaming():
+            await preemptible(stream(self._coordinator, self._transaction, everything=True))
+        while True:
+            attempt = await run_preemptible(Attempt, self._coordinator.router, self._transaction, self._current)
+            if not any(shard.retired for shard in attempt.lock_epochs):  # others may have run meanwhile
+                break
+        self._make(attempt)
 
-    def _checks(self, lock_epochs: dict[Shard, Timestamp]) -> dict[Shard, list[Reads]]:
-        """The shards that rule R3 asks, each with what was read there. A mark stands for the lock of a written row."""
-        transaction, router = self._transaction, self._coordinator.router
-        checks: dict[Shard, list[Reads]] = {}
-        if self._is_large():
-            checks = {shard: [] for shard, lock_epoch in lock_epochs.items() if lock_epoch != INFINITY}
-        elif len(lock_epochs) > 1:
-            values = transaction.writes.values
-            checks = {router.shard_of(key): [] for key in transaction.locks if key not in values}
-        reads, snapshot = transaction.reads, transaction.snapshot
-        if reads is not None and snapshot:
-            for key in each(reads.keys):
-                _portion(checks, router.shard_of(key), snapshot).keys.append(key)
-            for span in each(reads.spans):
-                for shard, low, high in router.shards_of(span[0], span[1]):
-                    _portion(checks, shard, snapshot).spans.append((low, high))
-        return checks
-
-    async def _mark(self, parts: dict[Shard, list[KeyValue]], lock_epochs: dict[Shard, Timestamp]) -> Timestamp | Retry:
-        """Mark all writes, and only then draw the timestamp (rule R1)."""
-        transaction, oracle = self._transaction, self._coordinator.oracle
-        streamed = transaction.streamed
+    def _make(self, attempt: Attempt) -> None:
+        transaction, home, streamed = self._transaction, attempt.home, self._transaction.streamed
+        if self._current is None:
+            transaction.become(TxnState.MARKING)
+        self._current, self._local = attempt, None
+        if len(attempt.parts) == 1 and not attempt.checks and streamed is None and not self._prepared:
+            lock_epoch, writes, early = attempt.lock_epochs[home], attempt.parts[home], self._is_early()
+            self._decide(OnePhaseCommit(transaction.id, lock_epoch, attempt.anchor, writes, attempt.reads, early))
+            return
+        self._prepared = True
         if streamed is not None and streamed.source is not None:
-            shards = {shard: lock_epochs[shard] for shard in parts}
-            reserved = await announce_loaded(self._coordinator, transaction, streamed, shards)
-            if reserved is None:
-                return RETRY
-            self._reserved = reserved
-        floor = Timestamp(max(0, self._reserved - 1))
-        marks: list[tuple[Shard, Call]] = [
-            (shard, Prewrite(transaction.id, lock_epochs[shard], self._anchor, writes, floor))
-            for shard, writes in parts.items()
-        ]
-        if None in await ask_all(marks):
-            return RETRY
-        return max(oracle.try_next() or await oracle.next(), self._reserved)
+            self._in_task(self._announce_files(streamed))
+        else:
+            self._prewrite()
 
-    async def _check(
-        self, checks: dict[Shard, list[Reads]], lock_epochs: dict[Shard, Timestamp], timestamp: Timestamp
-    ) -> bool:
-        txn = self._transaction.id
-        while checks:
-            calls: list[tuple[Shard, Call]] = [
-                (shard, Check(txn, lock_epochs.get(shard, INFINITY), timestamp, reads.pop() if reads else None))
-                for shard, reads in checks.items()
+    async def _announce_files(self, streamed: Streamed) -> None:
+        shards = {shard: self._attempt.lock_epochs[shard] for shard in self._attempt.parts}
+        reserved = await preemptible(announce_loaded(self._coordinator, self._transaction, streamed, shards))
+        if reserved is None:
+            self._conclude(RETRY)
+        else:
+            self._reserved = reserved
+            self._prewrite()
+
+    def _prewrite(self) -> None:
+        txn, attempt, floor = self._transaction.id, self._attempt, Timestamp(max(0, self._reserved - 1))
+        calls = [
+            (shard, Prewrite(txn, attempt.lock_epochs[shard], attempt.anchor, writes, floor))
+            for shard, writes in attempt.parts.items()
+        ]
+        call_all(calls, self._prewritten)
+
+    def _prewritten(self, answers: list[Done | None] | DatabaseError) -> None:
+        """Only when all writes are marked is the timestamp allocated (rule R1)."""
+        if isinstance(answers, DatabaseError):
+            self._refuse(answers)
+        elif None in answers:
+            self._conclude(RETRY)
+        else:
+            self._coordinator.oracle.allocate(1, self._allocated)
+
+    def _allocated(self, timestamps: Sequence[Timestamp] | DatabaseError) -> None:
+        if isinstance(timestamps, DatabaseError):
+            self._refuse(timestamps)
+        else:
+            self._attempt.timestamp = max(self._reserved, *timestamps)
+            self._check([])
+
+    def _check(self, answers: list[Done | None] | DatabaseError) -> None:
+        """Rule R3, in as many rounds as a shard has portions of reads. The answers are those of the last round."""
+        txn, attempt, streamed = self._transaction.id, self._attempt, self._transaction.streamed
+        if isinstance(answers, DatabaseError):
+            self._refuse(answers)
+        elif None in answers:
+            self._conclude(RETRY)
+        elif attempt.checks:
+            lock_epochs = attempt.lock_epochs
+            calls = [
+                (shard, Check(txn, lock_epochs.get(shard, INFINITY), attempt.timestamp, reads.pop() if reads else None))
+                for shard, reads in attempt.checks.items()
             ]
-            if None in await ask_all(calls):
-                return False
-            checks = {shard: reads for shard, reads in checks.items() if reads}
-        return True
+            attempt.checks = {shard: reads for shard, reads in attempt.checks.items() if reads}
+            call_all(calls, self._check)
+        elif streamed is not None and streamed.source is not None:
+            self._in_task(self._send_files(streamed))
+        else:
+            self._decide(self._second_phase())
+
+    async def _send_files(self, streamed: Streamed) -> None:
+        attempt = self._attempt
+        if await preemptible(stage(self._coordinator, self._transaction, streamed, attempt.timestamp, attempt.parts)):
+            self._decide(self._second_phase())
+        else:
+            self._conclude(RETRY)
 
     # ---- the decision ----------------------------------------------------------------------------
 
-    async def _decide(self, home: Shard, call: Call) -> Verdict | Retry:
-        self._coordinator.membership.check()  # by the roster that came with the timestamp (rule R8)
-        if home.retired:
-            return RETRY
-        if not home.tenure:  # nothing is in doubt while nobody is known to lead
-            await self._coordinator.client.ask_at(self._anchor, Describe())
-            return RETRY
-        decided: Decided | None = None
-        failure: DatabaseError | None = None
+    def _second_phase(self) -> Decide:
+        txn, attempt, early = self._transaction.id, self._attempt, self._is_early()
+        return Decide(txn, attempt.lock_epochs[attempt.home], attempt.anchor, attempt.timestamp, attempt.reads, early)
+
+    def _is_early(self) -> bool:
+        """Whether the client is answered before a majority has the decision. The catalog and files wait for it."""
+        if not self._coordinator.asynchronous or self._transaction.streamed is not None:
+            return False
+        local = self._attempt.home.local
+        alone = local is not None and local.applied.replica.alone
+        return not alone and all(shard.id != META_SHARD for shard in self._attempt.lock_epochs)
+
+    def _decide(self, call: OnePhaseCommit | Decide) -> None:
+        home = self._attempt.home
         try:
-            decided = await home.ask(call)
-        except MovedError:
-            decided = None
+            self._coordinator.membership.check()  # by the roster that came with the timestamp (rule R8)
         except DatabaseError as error:
-            if error.sqlstate in ("40001", "53100"):
-                raise  # the leader refuses every copy of the call
-            failure = error
-            if error.sqlstate == "57P03":  # the client has waited long enough
+            self._refuse(error)
+            return
+        if home.local is not None and isinstance(call, OnePhaseCommit):
+            self._local = home.local.try_commit(call)
+        if self._local is not None:
+            self._local.join_turn().then(self._decided)
+        elif home.retired or not home.tenure:
+            self._in_task(self._find_leader())
+        else:
+            home.call(call, self._decided)
+
+    async def _find_leader(self) -> None:
+        """Nothing is in doubt while nobody is known to lead, so the client can still be told to repeat."""
+        await self._coordinator.client.ask_at(self._attempt.anchor, Describe())
+        self._conclude(RETRY)
+
+    def _decided(self, answer: Decided | DatabaseError) -> None:
+        unrecorded = None if self._local is None else self._local.unrecorded
+        if isinstance(answer, Decided):
+            assert answer.timestamp is not None, "a deciding call is answered with a verdict"
+            if answer.final:
+                if answer.finished and not self._attempt.home.retired:
+                    del self._transaction.row_locks.shards[self._attempt.home]
+                self._recorded = unrecorded is None
+                self._conclude(verdict_of(answer.timestamp))
+            else:
+                self._transaction.timestamp = answer.timestamp
+                self._in_task(self._ask_for_record(None))
+                self._answer(None)
+        elif answer.sqlstate in ("40001", "53100"):
+            self._refuse(answer)  # the leader refuses every copy of the call
+        elif unrecorded is not None:
+            self._in_task(self._look_for_version(unrecorded))
+        elif isinstance(answer, MovedError):
+            self._in_task(self._ask_for_record(None))
+        else:
+            self._in_task(self._ask_for_record(answer))
+            if answer.sqlstate == "57P03":  # the client has waited long enough
                 self._answer(unknown_outcome())
-        if decided is not None and not decided.final:
-            self._transaction.timestamp = decided.timestamp or Timestamp(0)
-            self._answer(None)
-        if decided is None or not decided.final:
-            decided = cast(
-                "Decided", await self._insist(Inquire(self._transaction.id, self._anchor, failure is not None))
-            )
-        if decided.finished and not home.retired:
-            del self._transaction.row_locks.shards[home]
-        self._recorded = decided.timestamp is not None
-        if failure is not None and not decided.timestamp:
-            raise failure
-        return RETRY if decided.timestamp is None else verdict_of(decided.timestamp)
 
-    async def _applied_here(self) -> Verdict | Retry:
-        """Whether an entry without a record was applied: no other commit has its timestamp."""
-        timestamp, snapshots = self._timestamp, self._coordinator.snapshots
-        snapshots.pin(timestamp)
+    async def _ask_for_record(self, failure: DatabaseError | None) -> None:
+        """After a failure the call may still arrive in its tenure, so the question aborts the commit (rule R5)."""
+        decided = await self._insist(Inquire(self._transaction.id, self._attempt.anchor, failure is not None))
+        self._recorded, self._refusal = decided.timestamp is not None, failure
+        self._conclude(RETRY if decided.timestamp is None else verdict_of(decided.timestamp))
+
+    async def _look_for_version(self, timestamp: Timestamp) -> None:
+        """An entry without a record was applied if the anchor has its timestamp, because no other commit has that."""
+        self._coordinator.snapshots.pin(timestamp)
         try:
-            found: Found = await self._insist(ReadKeys((self._anchor,), timestamp))
+            found = await self._insist(ReadKeys((self._attempt.anchor,), timestamp))
         finally:
-            snapshots.unpin(timestamp)
-        return Committed(timestamp) if found.versions[0][0] == timestamp else RETRY
+            self._coordinator.snapshots.unpin(timestamp)
+        self._conclude(Committed(timestamp) if found.versions[0][0] == timestamp else RETRY)
 
-    async def _insist(self, call: Call) -> Any:
+    async def _insist(self, call: Call[A]) -> A:
         """Ask the anchor's leader. While there is none the client gets 40003, and the question stays. Raises 40003."""
         while True:
             try:
-                return await self._coordinator.client.ask_at(self._anchor, call)
+                return await self._coordinator.client.ask_at(self._attempt.anchor, call)
             except DatabaseError as error:
                 if error.sqlstate != "57P03":
                     raise unknown_outcome() from error
-                self._answer(unknown_outcome())
+            self._answer(unknown_outcome())
             await asyncio.sleep(AGAIN_SECONDS)
 
-    async def _end(self, verdict: Verdict, refusal: DatabaseError | None) -> None:
+    # ---- the end ---------------------------------------------------------------------------------
+
+    def _refuse(self, error: DatabaseError) -> None:
+        self._refusal = error
+        self._conclude(ABORTED)
+
+    def _conclude(self, outcome: Verdict | Retry) -> None:
         """Free the locks, and then answer: NOWAIT and SKIP LOCKED must not meet them after the answer."""
         coordinator, transaction = self._coordinator, self._transaction
+        if not isinstance(outcome, Retry):
+            self._verdict = outcome
+        elif not self._given_up:
+            self._in_task(self._begin_slowly())
+            return
         if self._recorded:
-            coordinator.records.add(
-                transaction.id, self._anchor, transaction.row_locks.shards if self._prepared else ()
-            )
-        if verdict is ABORTED and transaction.timestamp:
+            shards = transaction.row_locks.shards if self._prepared else ()
+            coordinator.records.add(transaction.id, self._attempt.anchor, shards)
+        if isinstance(outcome, Committed) and outcome.timestamp == self._reserved:
+            self._in_task(self._finish_ahead())
+            return
+        finishing = coordinator.begin_finish(transaction, self._verdict)
+        if finishing is None:
+            self._finished()
+        else:
+            finishing.awaited().then(self._finished)
+
+    async def _finish_ahead(self) -> None:
+        """The timestamp was reserved. Whoever begins after the answer has to read above it."""
+        await self._coordinator.finish(self._transaction, self._verdict, ahead=True)
+        await self._coordinator.oracle.reach(self._reserved)
+        self._finished()
+
+    def _finished(self, _done: object = None) -> None:
+        transaction, committed = self._transaction, self._verdict is not ABORTED
+        if transaction.timestamp and not committed:
             _log.warning("a commit that was answered before a majority had it is lost")
-        ahead = isinstance(verdict, Committed) and verdict.timestamp == self._reserved
-        await coordinator.finish(transaction, verdict, ahead=ahead)
-        if ahead:  # whoever begins after the answer has to read above it
-            await coordinator.oracle.reach(self._reserved)
-        self._decided(verdict)
-        self._answer(None if transaction.committed else refusal or lost_locks())
-
-    def _decided(self, verdict: Verdict) -> None:
-        transaction = self._transaction
-        transaction.timestamp = timestamp_of(verdict)
+        transaction.timestamp = timestamp_of(self._verdict)
         self._coordinator.oracle.hear(transaction.timestamp)
-        transaction.become(TxnState.COMMITTED if isinstance(verdict, Committed) else TxnState.ENDED)
+        transaction.become(TxnState.COMMITTED if committed else TxnState.ENDED)
         if transaction.on_end is not None:
-            transaction.on_end(transaction.committed)
-
-
-def _fitness(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
-    """The anchor's writes need no intents, and a shard that is led here needs no messages."""
-    shard, writes = part
-    return largest_value(writes) > COMMAND_BYTES_MAX, shard.local is not None, len(writes)
-
-
-def _few_reads(reads: ReadSet, snapshot: Timestamp, span: Span) -> Reads | None:
-    """What was read, if that is little and lies within a span."""
-    if len(reads.keys) + len(reads.spans) > CHECKS_A_TURN:
-        return None
-    start, end = span.bounds
-    within = all(start <= key < end for key in reads.keys) and all(
-        start <= one[0] and one[1] <= end for one in reads.spans
-    )
-    return (
-        Reads(snapshot, list(reads.keys), [(one[0], one[1]) for one in reads.spans if one[0] < one[1]])
-        if within
-        else None
-    )
-
-
-def _portion(checks: dict[Shard, list[Reads]], shard: Shard, snapshot: Timestamp) -> Reads:
-    """The portion of a shard's reads that has room for one more."""
-    portions = checks.setdefault(shard, [])
-    if not portions or len(portions[-1].keys) + len(portions[-1].spans) >= READS_A_CALL:
-        portions.append(Reads(snapshot, [], []))
-    return portions[-1]
+            transaction.on_end(committed)
+        self._answer(None if committed else _for_client(self._refusal or lost_locks()))

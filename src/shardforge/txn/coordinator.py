@@ -9,25 +9,29 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
 from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, ShardId, Timestamp, TxnId
-from shardforge.scheduler.waiting import Tasks, ended, settle
+from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.scheduler.yielding import free_later
-from shardforge.shard.client import Shard, ShardClient, ask_all
+from shardforge.shard.client import Shard, ShardClient, ask_all, call_all
 from shardforge.shard.command import Clear
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START
 from shardforge.shard.files import ReadOnly
-from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import Describe, Finish, Order, ReadKeys
+from shardforge.shard.leader.messages import DONE, Describe, Done, Finish, Order, ReadKeys
 from shardforge.shard.leader.verdicts import ABORTED, Verdict, timestamp_of
 from shardforge.shard.leader.waits import LockWaits
 from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.oracle.timeline import Timeline
 from shardforge.shard.reader import too_old
+from shardforge.shard.replies import Later
+from shardforge.shard.router import Router
 from shardforge.storage.newest_cache import Entry
+from shardforge.txn.attempt import is_large
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.membership import Membership
 from shardforge.txn.records import SpentRecords
@@ -249,9 +253,17 @@ class Coordinator:
     async def finish(
         self, transaction: Transaction, verdict: Verdict = ABORTED, *, ahead: bool = False, checked: bool = False
     ) -> None:
-        """End a transaction in all its shards.
+        """`begin_finish`, until the locks are free."""
+        finishing = self.begin_finish(transaction, verdict, ahead=ahead, checked=checked)
+        if finishing is not None:
+            await finishing.awaited().wait()
 
-        `checked`: it wrote nothing, and 40001 is raised unless its locks have stood until now (rule R3).
+    def begin_finish(
+        self, transaction: Transaction, verdict: Verdict, *, ahead: bool = False, checked: bool = False
+    ) -> Finishing | None:
+        """End a transaction in all its shards. None: that took no call.
+
+        `checked`: it wrote nothing, and gets 40001 unless its locks have stood until now (rule R3).
         """
         txn, locks = transaction.id, transaction.row_locks
         self.forget(transaction)
@@ -261,24 +273,41 @@ class Coordinator:
             if leader is None or not leader.try_finish(txn, verdict, lock_epoch if checked else None):
                 left[shard] = lock_epoch if checked else INFINITY
         if not left:
-            return
-        task = self.tasks.spawn(self._finish_by_calls(left, txn, timestamp_of(verdict), ahead, locks.abandoned))
-        large = transaction.streamed is not None or len(locks.held) > LOCKS_A_TURN
-        await ended(task, None if checked or large else FREED_SECONDS)
-        if checked:
-            task.result()
+            return None
+        call = Finish(txn, timestamp_of(verdict), INFINITY, ahead, locks.abandoned)
+        finishing = Finishing(self.router, call, left, patient=checked or is_large(transaction))
+        finishing.send()
+        return finishing
 
-    async def _finish_by_calls(
-        self, left: dict[Shard, Timestamp], txn: TxnId, timestamp: Timestamp, ahead: bool, abandoned: bool
-    ) -> None:
-        """A leader that is not reached finds out by itself (`shard.leader.orphans`)."""
-        while left:
-            answers = await ask_all(
-                [(shard, Finish(txn, timestamp, lock_epoch, ahead, abandoned)) for shard, lock_epoch in left.items()]
-            )
-            moved = {
-                shard: lock_epoch
-                for (shard, lock_epoch), done in zip(left.items(), answers, strict=True)
-                if done is None
-            }
-            left = current_shards(self.router, moved)
+
+class Finishing(Later[Done]):
+    """The calls that end a transaction. A leader that they miss finds out by itself (`shard.leader.orphans`)."""
+
+    def __init__(self, router: Router[Shard], call: Finish, left: dict[Shard, Timestamp], *, patient: bool) -> None:
+        """`left`: the shards, with the lock epochs to check. Only such a check can fail the transaction."""
+        super().__init__()
+        self._router = router
+        self._call = call
+        self._left = left
+        self._patient = patient
+        self._timer: asyncio.TimerHandle | None = None
+
+    def awaited(self) -> Later[Done]:
+        """The outcome for a client, which waits only a moment for a few locks. The calls go on."""
+        if not self._patient:
+            self._timer = asyncio.get_running_loop().call_later(FREED_SECONDS, self.settle, DONE)
+        return self
+
+    def send(self) -> None:
+        """Call the leaders that have not answered."""
+        call_all([(shard, replace(self._call, lock_epoch=epoch)) for shard, epoch in self._left.items()], self._heard)
+
+    def _heard(self, answers: list[Done | None] | DatabaseError) -> None:
+        if not isinstance(answers, DatabaseError) and None in answers:
+            moved = [left for left, done in zip(self._left.items(), answers, strict=True) if done is None]
+            self._left = current_shards(self._router, dict(moved))
+            self.send()
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self.settle(answers if isinstance(answers, DatabaseError) and min(self._left.values()) < INFINITY else DONE)

@@ -21,13 +21,15 @@ async def iterations_until_turn(replicas: int, commands: int) -> int:
     clock = Clock()
     turns = Turns(clock)
     waiters = [turns.next() for _ in range(replicas)]
-    count = 0
-    while not any(waiter.done() for waiter in waiters):
+    begun, count = asyncio.Event(), 0
+    turns.on_turn = begun.set
+    while not begun.is_set():
         count += 1
         clock.now += ITERATION_NS
         if count <= commands:
             turns.note_command()
         await asyncio.sleep(0)
+    await asyncio.sleep(0)
     assert all(waiter.done() for waiter in waiters)
     return count
 

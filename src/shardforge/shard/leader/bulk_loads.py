@@ -35,17 +35,31 @@ WAY_SECONDS: Final = 10.0
 """How long a writer waits for another's open mark. Only one that has lost its locks can stay in the way."""
 
 
+def is_way_clear(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> bool:
+    """Whether no other transaction may yet commit the keys. `resolved`: committed intents have gone too."""
+    for other in leader.streams.values():
+        if other is not holder and other.streamed and other.streamed.has_any(keys):
+            return False
+    return _commit_in_way(leader, holder, keys, resolved) is None
+
+
+def _commit_in_way(leader: Leader, holder: Holder, keys: Sequence[bytes], resolved: bool) -> PendingCommit | None:
+    by_key = leader.pending.by_key
+    if not by_key.has_any(keys):
+        return None
+    marks = [by_key[key] for key in keys if key in by_key]
+    return next((one for one in marks if one.txn != holder.txn and (resolved or not one.committed)), None)
+
+
 async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> None:
-    """Return when no other transaction may yet commit the keys. `resolved`: committed intents have gone too."""
-    by_key, now = leader.pending.by_key, leader.leaders.client.now
+    """Return when `is_way_clear`. Raises 40001 when that takes long."""
+    now = leader.leaders.client.now
     end = now() + WAY_SECONDS
     while True:
         leader.check_holder(holder)
-        marks = [by_key[key] for key in keys if key in by_key] if by_key.has_any(keys) else []
-        other = next((one for one in marks if one.txn != holder.txn and (resolved or not one.committed)), None)
-        streams = [one.streamed for one in leader.streams.values() if one is not holder and one.streamed]
-        if other is None and not any(streamed.has_any(keys) for streamed in streams):
+        if is_way_clear(leader, holder, keys, resolved=resolved):
             return
+        other = _commit_in_way(leader, holder, keys, resolved)
         if now() > end and (other is None or not other.ending):
             raise serialization_failure()
         leader.contended = True
@@ -93,7 +107,7 @@ def _logged(leader: Leader, command: Command, holder: Holder) -> Awaitable[None]
     return applied
 
 
-async def mark_large(leader: Leader, holder: Holder, call: Prewrite) -> None:
+async def mark_large(leader: Leader, holder: Holder, call: Prewrite) -> Done:
     """Mark what was streamed or loaded, letting others run. With neither, the mark only keeps timestamps open."""
     await load_admitted(leader, holder.txn)
     await leader.idle(holder.txn)
@@ -102,7 +116,7 @@ async def mark_large(leader: Leader, holder: Holder, call: Prewrite) -> None:
     if known is not None:
         if known.ending:
             raise lost_locks()
-        return
+        return DONE
     leader.streams[holder.txn] = holder
     holder.busy += 1
     try:
@@ -117,6 +131,7 @@ async def mark_large(leader: Leader, holder: Holder, call: Prewrite) -> None:
     finally:
         holder.busy -= 1
         leader.changed.send()
+    return DONE
 
 
 def _large_mark(holder: Holder) -> PendingCommit:

@@ -6,25 +6,22 @@ that counts, and its caller makes the call instead.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
-from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp, TxnId
-from shardforge.shard.command import KeyValue, Outcome
-from shardforge.shard.leader.commits import try_commit
+from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.endings import try_finish
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
 from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import Reads
+from shardforge.shard.leader.messages import OnePhaseCommit
 from shardforge.shard.leader.reads import INTENTS_MAX
-from shardforge.shard.leader.validation import CHECKS_A_TURN
 from shardforge.shard.leader.verdicts import Verdict
 from shardforge.shard.reader import ShardReader
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 
-__all__ = ["CHECKS_A_TURN", "INTENTS_MAX", "LOCKS_A_TURN", "LocalLeader", "lost_locks"]
+__all__ = ["INTENTS_MAX", "LOCKS_A_TURN", "Decision", "LocalLeader", "lost_locks"]
 
 
 class LocalLeader:
@@ -79,20 +76,11 @@ class LocalLeader:
             self.leader.give_back(holder, key, kept)
         return self.leader.open
 
-    def try_commit(
-        self,
-        txn: TxnId,
-        lock_epoch: Timestamp,
-        writes: Sequence[KeyValue],
-        reads: Reads | None,
-        told: Callable[[Outcome], None],
-    ) -> Timestamp:
-        """Order a commit without a record, and return its timestamp; 0 if it would have to wait."""
-        return try_commit(self.leader, txn, lock_epoch, writes, reads, told)
-
-    def failure(self, outcome: Outcome) -> DatabaseError | None:
-        """Why such a commit is not known to be applied. After MovedError only the next tenure can tell."""
-        return None if outcome is Outcome.APPLIED and not self.leader.over else self.leader.failure(outcome)
+    def try_commit(self, call: OnePhaseCommit) -> Decision | None:
+        """A commit that needs no record, ready to join a turn."""
+        if not self.leader.open or call.early or self.leader.expects_late_calls(call.txn):
+            return None
+        return Decision(self.leader, call, local=True)
 
     def try_finish(self, txn: TxnId, verdict: Verdict, lock_epoch: Timestamp | None) -> bool:
         """End a small transaction. With a `lock_epoch`, its locks must have stood since that reclaim (rule R3)."""

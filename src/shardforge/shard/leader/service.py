@@ -15,6 +15,7 @@ from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.client import ShardClient
 from shardforge.shard.command import Command, Outcome
 from shardforge.shard.leader import bulk_loads, commits, endings, locking, messages, orphans, reads, stored, validation
+from shardforge.shard.leader.allocation import Allocation
 from shardforge.shard.leader.garbage import GarbageCollector
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import CommitListener, Leader
@@ -59,6 +60,7 @@ class Leaders:
         """Set by the sequences of each membership."""
         self.led: dict[ShardId, Leader] = {}
         self.listeners: list[CommitListener] = []
+        self.allocation = Allocation(oracle, self.host.turns)
         self.waits = LockWaits()
         self.garbage = GarbageCollector(self.led, oracle, clock, retention_us, self.host.lacks_space)
         self.reclaims = 0
@@ -90,7 +92,7 @@ class Leaders:
             messages.LockFree.answered_by(locking.lock_free),
             messages.LockNext.answered_by(locking.lock_next),
             messages.Unlock.answered_by(locking.unlock),
-            messages.OnePhaseCommit.answered_by(commits.one_phase_commit),
+            messages.OnePhaseCommit.answered_by(commits.decide),
             messages.Prewrite.answered_by(commits.prewrite),
             messages.Check.answered_by(validation.check),
             messages.Decide.answered_by(commits.decide),

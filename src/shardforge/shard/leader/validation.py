@@ -13,7 +13,7 @@ from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.yielding import unbroken, yield_now
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import DONE, Check, Done, Reads
+from shardforge.shard.leader.messages import DONE, Check, Done, Handled, Reads
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 
@@ -21,10 +21,16 @@ CHECKS_A_TURN: Final = 256
 """Keys or spans that are looked at before others run."""
 
 
-async def check(leader: Leader, call: Check) -> Done:
+def check(leader: Leader, call: Check) -> Handled[Done]:
     """Raise 40001 unless rule R3 holds here. It waits for no commit: one that may come first counts as a change."""
-    if call.reads is not None:
-        await check_reads(leader, call.txn, call.reads, call.timestamp)
+    if call.reads is not None and not try_check_reads(leader, call.txn, call.reads, call.timestamp):
+        return _check_slowly(leader, call, call.reads)
+    check_locks(leader, call.txn, call.lock_epoch)
+    return DONE
+
+
+async def _check_slowly(leader: Leader, call: Check, reads: Reads) -> Done:
+    await check_reads(leader, call.txn, reads, call.timestamp)
     check_locks(leader, call.txn, call.lock_epoch)
     return DONE
 

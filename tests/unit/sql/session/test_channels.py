@@ -18,6 +18,7 @@ from shardforge.sql.session import channels
 from shardforge.sql.session.channels import Notification
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit import CommitProcess
+from shardforge.txn.states import TxnState
 from tests.inprocess import failure, run, run_script, running_node, session_of
 from tests.peers import until
 
@@ -232,11 +233,10 @@ async def test_a_commit_in_doubt_tells_nobody_before_it_is_known(refusal: str, t
         await run(session, "NOTIFY a, 'later'")
         assert heard.take() == ["later"]
         with (
-            patch.object(CommitProcess, "_attempt", side_effect=DatabaseError("no", refusal))
-            if refusal
-            else nullcontext()
+            patch.object(CommitProcess, "_make", side_effect=DatabaseError("no", refusal)) if refusal else nullcontext()
         ):
-            await commit._run()
+            commit._in_task(commit._begin_slowly())
+            await until(lambda: commit._transaction.state not in (TxnState.COMMITTING, TxnState.MARKING))
         assert heard.take() == told
 
 

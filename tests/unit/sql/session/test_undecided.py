@@ -18,7 +18,7 @@ WRITE_IT = CommitProcess.begin
 
 
 def refuse_it(commit: CommitProcess) -> None:
-    commit._coordinator.tasks.spawn(commit._end(ABORTED, None))
+    commit._conclude(ABORTED)
 
 
 async def _cancelled_in_its_commit(session: Session, sql: str) -> CommitProcess:

@@ -227,13 +227,14 @@ async def test_the_next_start_ends_what_a_crash_left_half_done(
         sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=3),
     )
     reached, going_on = asyncio.Event(), asyncio.Event()
-    owner, name = (endings, "_end_mark") if decided else (commit.CommitProcess, "_decide")
+    owner, name = (endings, "_end_mark") if decided else (commit, "stage")
     step = getattr(owner, name)
 
     async def held(*arguments: Any) -> Any:
+        staged = None if decided else await step(*arguments)
         reached.set()
         await going_on.wait()
-        return await step(*arguments)
+        return await step(*arguments) if decided else staged
 
     async with node_with_rows(config) as (node, session):
         monkeypatch.setattr(owner, name, held)
