@@ -125,6 +125,14 @@ async def a_change_of_one_row_waits_for_ddl(cluster):
     assert await row == [(1,)]
 
 
+async def a_row_is_locked_before_the_announcement(cluster):
+    two, three = await changer_and_user(cluster)
+    await two.run(*RENAME)
+    row = await begin(three.rows("UPDATE t SET n = n + 1 WHERE id = 1 RETURNING n, m::text"))
+    await commit_unannounced(cluster, two)
+    assert await row == [(2, "new")]
+
+
 async def a_key_is_checked_while_its_row_moves(cluster):
     two, three = await changer_and_user(cluster)
     await two.run("ALTER TABLE acct ADD UNIQUE (year)", "CREATE TABLE entry (year int REFERENCES acct (year))")
@@ -296,7 +304,7 @@ MUTANTS = {
         (partition_changes._lock_related, "sorted(related)", "()"),
     ),
     "row locks overlook the mark": (
-        a_change_of_one_row_waits_for_ddl,
+        a_row_is_locked_before_the_announcement,
         (ParkedChange._plan_stands, "not session.instance.catalog.is_marked() and ", ""),
     ),
     "a statement begins again with its old plan": (

@@ -28,17 +28,17 @@ def failures(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) 
 @pytest.mark.interpreted
 @given_by(with_node)
 async def test_each_failure_is_counted_and_its_place_is_logged_once(node: Node, *, monkeypatch, caplog) -> None:
-    try_execute, calls = Extended.try_execute, []
+    try_run, calls = Extended.try_run, []
 
     def fails_every_other_time(*arguments):
         calls.append(arguments)
         assert len(calls) % 2 == 0, "a bug"
-        return try_execute(*arguments)
+        return try_run(*arguments)
 
     async with await Wire.connect(node) as client:
         await client.ask(query("CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'one')"))
         right = await client.ask(*READ)
-        monkeypatch.setattr(Extended, "try_execute", fails_every_other_time)
+        monkeypatch.setattr(Extended, "try_run", fails_every_other_time)
         assert [await client.ask(*READ) for _ in range(3)] == [right] * 3
     assert "D one" in right
     assert "shardforge_fast_path_failures_total 3.0" in metrics_text(node.telemetry, node.metrics)
