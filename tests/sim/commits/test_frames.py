@@ -10,8 +10,9 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
 from shardforge.shard.client import ANSWER_SECONDS, RemoteCall, Shard, ShardClient
+from shardforge.shard.leader import reads
 from shardforge.shard.leader.inbox import Inbox
-from shardforge.shard.leader.messages import Describe, Description, Found, OnePhaseCommit, ReadKeys
+from shardforge.shard.leader.messages import Describe, Description, Finish, Found, OnePhaseCommit, ReadKeys, ScanSpans
 from shardforge.shard.peers import ROOM_BYTES, Peers
 from shardforge.sim.network import Parcel
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, moment, play
@@ -103,6 +104,18 @@ async def a_large_row_is_written_and_read(s: Stage) -> None:
     assert sum(isinstance(one.call, ReadKeys) for one in seen if one.to == LEADER and not one.is_answer) == 1
 
 
+async def a_small_page_meets_an_intent(s: Stage) -> None:
+    held = s.hold(Finish, count=None)
+    await s.client.run(*s.both)
+    shard = s.cluster[CLIENT].services.client.router.shard_of(boundary_of(s.b))
+    scan = ScanSpans([shard.descriptor.span.bounds], await s.cluster[CLIENT].services.oracle.next(), False, 10, 10)
+    early = asyncio.create_task(shard.ask(scan))
+    await moment()
+    held.release()
+    await moment()
+    assert (await early).parts == (await shard.ask(scan)).parts
+
+
 async def calls_keep_coming(s: Stage) -> None:
     s.cluster.world.delay = lambda: 0.0
     network = s.cluster.world.networks[CLIENT]
@@ -128,6 +141,7 @@ MUTANTS = {
     "repeated for nobody": (a_lost_call_is_given_up, RemoteCall._send, "self._number in client.unanswered", "True"),
     "frames of any size": (a_large_row_is_written_and_read, Peers._takes, "> ROOM_BYTES", "< 0"),
     "large answers are not kept": (a_large_row_is_written_and_read, Inbox.try_answer, ", answer)", ", answer) or 1"),
+    "in place past intents": (a_small_page_meets_an_intent, reads._small_page, "raise DeclinedError", "pass"),
     "frames never wait": (calls_keep_coming, Peers._flush, "if self._stirred", "if False"),
 }
 

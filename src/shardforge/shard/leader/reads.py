@@ -7,13 +7,24 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, Bounds, NodeId, Timestamp, TxnId
-from shardforge.scheduler.yielding import ROWS, each, preemptible, run_preemptible, yield_now, yield_point
+from shardforge.scheduler.yielding import (
+    ROWS,
+    DeclinedError,
+    due,
+    each,
+    preemptible,
+    run_preemptible,
+    tried,
+    yield_now,
+    yield_point,
+)
 from shardforge.shard.command import KeyValue, intent_at
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.leader.messages import (
@@ -50,6 +61,7 @@ from shardforge.storage.version_scan import VersionScan
 
 ANSWER_BYTES: Final = 1 << 20
 """An answer is sent once it has so many bytes of rows."""
+SMALL_PAGE_ROWS: Final = 256
 SIFTED_BYTES_MAX: Final = 4 << 20
 SIFTED_ROWS_MAX: Final = 2_048
 """So many rows are read for an answer of which a filter leaves little: some ten milliseconds."""
@@ -150,9 +162,28 @@ async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Found:
 
 
 def scan_spans(leader: Leader, call: ScanSpans) -> Scanned | Coroutine[Any, Any, Scanned]:
-    """See `ScanSpans`."""
+    """Read a small page in place, unless it meets a pending commit or takes long after all."""
     _admit(leader, call.timestamp)
+    if call.rows_max <= SMALL_PAGE_ROWS and not call.remote_filter:
+        with suppress(DeclinedError):
+            return tried(_small_page, leader, call)
     return preemptible(_scan_spans(leader, call))
+
+
+def _small_page(leader: Leader, call: ScanSpans) -> Scanned:
+    page = _Page(leader, call)
+    parts: list[tuple[list[Pair], bytes]] = []
+    try:
+        for start, end in call.spans:
+            if due() or (not page.quiet and leader.pending.visible_in(start, end, call.timestamp)):
+                raise DeclinedError
+            leader.count(start)
+            parts.append(page.read(start, end))
+            if page.is_full:
+                break
+    finally:
+        page.close()
+    return Scanned(parts, _read_index(leader, call.timestamp))
 
 
 async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
