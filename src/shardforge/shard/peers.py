@@ -48,11 +48,14 @@ class Peers:
     ) -> None:
         self.on_calls: Callable[[NodeId, Sequence[Envelope]], None] = lambda _sender, _calls: None
         self.on_answers: Callable[[Sequence[Returned]], None] = lambda _answers: None
+        self.on_leaving: Callable[[], None] = lambda: None
+        """Its calls are the last to get into the frames."""
         self._on_raft = on_raft
         self._network = network
         self._clock = clock
         self._gate = gate
         self._unsent: dict[int, _Unsent] = {}
+        self._due = False
         self._stirred = False
         """Whether anything was added since the frames last looked whether to leave."""
         self._sent_ns = 0
@@ -90,12 +93,17 @@ class Peers:
         unsent.size += size
         return True
 
-    def _unsent_to(self, node: int) -> _Unsent:
+    def stir(self) -> None:
+        """There is more to send."""
         self._stirred = True
+        if not self._due:
+            self._due = True
+            asyncio.get_running_loop().call_soon(self._flush)
+
+    def _unsent_to(self, node: int) -> _Unsent:
+        self.stir()
         unsent = self._unsent.get(node)
         if unsent is None:
-            if not self._unsent:
-                asyncio.get_running_loop().call_soon(self._flush)
             unsent = self._unsent[node] = _Unsent()
         return unsent
 
@@ -105,6 +113,10 @@ class Peers:
             self._stirred = False
             asyncio.get_running_loop().call_soon(self._flush)
             return
+        try:
+            self.on_leaving()
+        finally:
+            self._due = False
         frames, self._unsent, self._sent_ns = self._unsent, {}, now_ns
         for node, unsent in frames.items():
             if unsent.calls or unsent.answers:

@@ -63,6 +63,7 @@ class ShardServices:
         network.on_broken(self.client.repeat_calls)
         self.authority = authority = Authority(host, clock)
         self.oracle = Oracle(authority, self.client, self._tasks)
+        host.peers.on_leaving = self.oracle.send_next
         calls = Calls(host.node, network, lambda: self.controller)
         calls.answer(LOCK_RECLAIM, self._on_reclaim)
         calls.answer(LIVING, self._on_living)

@@ -1,6 +1,6 @@
 """A process's way to the controller's timestamps, and what it has last heard of the roster and the timeline.
 
-All who ask in one turn of the event loop share a message. Nobody joins one that was sent: its answer could miss a
+All who ask before the next frame leaves share a message. Nobody joins one that was sent: its answer could miss a
 commit that has been acknowledged since. In the controller's own process a timestamp is a function call.
 """
 
@@ -171,7 +171,7 @@ class Oracle:
                 return
         if self._next is None:
             self._next = _Request()
-            asyncio.get_running_loop().call_soon(self._send_next)
+            self._client.host.peers.stir()
         self._next.replies.append((count, reply))
 
     async def next_snapshot(self) -> Timestamp:
@@ -185,7 +185,8 @@ class Oracle:
             self.roster.version, count, Timestamp(after), self.timeline.newest, self._client.host.node, tenures
         )
 
-    def _send_next(self) -> None:
+    def send_next(self) -> None:
+        """The frames are about to leave, so nobody else can join."""
         request = self._next
         if request is not None and len(self._under_way) < UNDER_WAY_MAX:
             request.since, request.shards = self.last, self._client.read_lately() if self._reading else []
@@ -217,8 +218,8 @@ class Oracle:
                 shard.expect(news.numbers[-1], index)
             request.tell(cast("Sequence[Timestamp]", news.numbers))
         self._under_way.remove(request)
-        if self._next is not None:
-            asyncio.get_running_loop().call_soon(self._send_next)
+        if self._next is not None:  # not at once, because this may run amid `send_next`
+            asyncio.get_running_loop().call_soon(self._client.host.peers.stir)
 
     def stop(self) -> None:
         """Refuse all who wait for timestamps, and all who come."""
