@@ -219,7 +219,7 @@ class Scheduler:
         if self._queue:
             asyncio.get_running_loop().call_soon(self._give_slice)
 
-    def tried(self, function: Callable[..., T], *args: Any) -> T:
+    def tried(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
         """See `yielding.tried`."""
         before, running, ends = self._declines, self.running, self.ends
         self._declines, self.running = True, None
@@ -237,7 +237,7 @@ class Scheduler:
         if stack is not None and self.watch is not None:
             self.watch()
 
-    def begun(self, function: Callable[..., T], *args: Any) -> T:
+    def begun(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
         """See `yielding.begun`."""
         before, self._declines = self._declines, False
         try:
@@ -272,7 +272,7 @@ class Scheduler:
         if self._declines and self.running is None and get_ident() == self._loop_thread:
             raise DeclinedError
 
-    def unbroken(self, function: Callable[..., T], *args: Any) -> T:
+    def unbroken(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
         """See `yielding.unbroken`."""
         if get_ident() != self._loop_thread:
             return function(*args)

@@ -23,9 +23,9 @@ from shardforge.scheduler.slices import Scheduler, counted_clock
 
 T = TypeVar("T")
 
-ROWS = 64
+ROWS: Final = 64
 """A loop over rows yields after so many: seldom enough to cost nothing, often enough for slow expressions."""
-WIDE_ROW = 64
+WIDE_ROW: Final = 64
 """A loop over all values of a row yields after each row that has more than so many."""
 EMBEDDED_LOOKS: Final = 128
 """Yield points in a slice of a node inside another program: some milliseconds."""
@@ -94,12 +94,12 @@ def due() -> bool:
 
 def tried(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, amid which nobody else runs. Raises: DeclinedError when it takes long or has to wait."""
-    return _current().tried(function, *args)
+    return _current().tried(function, args)
 
 
 def begun(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)` amid what is tried, for work that cannot be declined any more once it has begun."""
-    return _current().begun(function, *args)
+    return _current().begun(function, args)
 
 
 def takes_long() -> None:
@@ -109,7 +109,7 @@ def takes_long() -> None:
 
 def unbroken(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, in which nothing yields: its caller relies on that. Raises: DeclinedError."""
-    return _current().unbroken(function, *args)
+    return _current().unbroken(function, args)
 
 
 def each(rows: Collection[T]) -> Iterable[T]:

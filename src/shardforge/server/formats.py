@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from binascii import hexlify
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final, final
+
+from librt.strings import read_i16_be, read_i32_be, read_i64_be
+from mypy_extensions import i64
 
 from shardforge.errors import NetworkError, QueryError, unsupported
 from shardforge.scheduler import sliced
@@ -20,15 +23,17 @@ from shardforge.sql.types.registry import (
 )
 
 Encoder = Callable[[Any], bytes]
-Decoder = Callable[[bytes], Any]
 
 _INTEGERS = {20, 21, 23, 26}
 _TEXTS = {25, 1043, 19, 705, 1042, 114}
 _DIGITS = {21: 4, 23: 9, 20: 18}
 """The number of decimal digits that surely make a value of the type."""
+_SIZES = {21: 2, 23: 4, 20: 8}
+_MINUS: Final = 45
+_ZERO: Final = 48
 _BOOL = 16
 _BYTEA = 17
-LARGE_BYTES = 1 << 20
+LARGE_BYTES: Final = 1 << 20
 """Copying so much takes a part of a millisecond. The code yields after each larger value."""
 REMEMBERED_MAX = 200
 """The most shapes of parameters, and of rows, that are remembered for a session."""
@@ -68,23 +73,44 @@ def encoder(type_oid: int, form: int, settings: TypeSettings) -> Encoder:
     return lambda value: to_bytes(output(value))
 
 
-def decoder(type_oid: int, form: int, settings: Settings) -> Decoder:
-    """The function from a parameter's bytes to its value; raises QueryError for bytes that are no such value."""
-    if form == 1:
-        return receive_function(type_oid, settings)
-    read, text_of = input_function(type_oid, settings), text_receiver(settings)
+@final
+class Decoder:
+    """Reads the parameters of one type and format. Integers are the commonest, and are read here without a call."""
 
-    def decode(raw: bytes) -> Any:
-        return read(text_of(raw))
+    def __init__(self, type_oid: int, form: int, settings: Settings) -> None:
+        self._digits: i64 = 0 if form else _DIGITS.get(type_oid, 0)
+        self._size: i64 = _SIZES.get(type_oid, -1) if form else -1
+        self._receive: Callable[[bytes], Any] = (
+            receive_function(type_oid, settings) if form else text_receiver(settings)
+        )
+        self._input: Callable[[str], Any] | None = None if form else input_function(type_oid, settings)
 
-    digits = _DIGITS.get(type_oid, 0)
+    def value(self, raw: bytes) -> object:
+        """Raises QueryError for bytes that are no value of the type."""
+        size: i64 = len(raw)
+        if size == self._size:
+            if size == 8:
+                return read_i64_be(raw, 0)
+            return i64(read_i32_be(raw, 0)) if size == 4 else i64(read_i16_be(raw, 0))
+        if 0 < size <= self._digits:
+            negative = size > 1 and raw[0] == _MINUS
+            number = _number(raw, 1 if negative else 0)
+            if number >= 0:
+                return -number if negative else number
+        received = self._receive(raw)
+        return received if self._input is None else self._input(received)
 
-    def decode_digits(raw: bytes) -> Any:
-        if len(raw) <= digits and raw.isdigit():
-            return int(raw)
-        return decode(raw)
 
-    return decode_digits if digits else decode
+def _number(raw: bytes, at: i64) -> i64:
+    """The number that the bytes from a place on spell; -1 unless they are all digits."""
+    number: i64 = 0
+    while at < len(raw):
+        digit: i64 = raw[at] - _ZERO
+        if not 0 <= digit <= 9:
+            return -1
+        number = number * 10 + digit
+        at += 1
+    return number
 
 
 class ParameterDecoder:
@@ -107,17 +133,17 @@ class ParameterDecoder:
             forms = expand(formats, len(types), "parameter")
             if len(self._decoders) >= REMEMBERED_MAX:
                 self._decoders.clear()
-            found = [decoder(type_oid, form, self._settings) for type_oid, form in zip(types, forms, strict=True)]
+            found = [Decoder(type_oid, form, self._settings) for type_oid, form in zip(types, forms, strict=True)]
             self._decoders[key] = found
         return found
 
 
-def decoded(values: Sequence[bytes | None], decoders: Sequence[Decoder]) -> list[Any]:
+def decoded(values: list[bytes | None], decoders: list[Decoder]) -> list[Any]:
     """Parameter values from their bytes, of which there are as many as decoders. Raises: 22P03, and what those do."""
     found: list[Any] = []
     try:
         for place, raw in enumerate(values):
-            found.append(None if raw is None else decoders[place](raw))
+            found.append(None if raw is None else decoders[place].value(raw))
             if (raw is not None and len(raw) > LARGE_BYTES) or place & 255 == 255:
                 yield_point()
     except (ValueError, IndexError, ArithmeticError) as error:

@@ -15,6 +15,7 @@ from shardforge.sql.functions.contrib import ltree, pg_trgm
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.functions.strings import like
 from shardforge.sql.pgdata import newer_procs_named, procs_named
+from shardforge.sql.session.settings.values import Settings as SessionSettings
 from shardforge.sql.types import ranges, textsearch, tokens
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.contrib import hstore
@@ -141,7 +142,7 @@ def test_what_is_read_at_once_has_a_limit(name):
 
 
 def test_many_short_parameters(pacer):
-    assert formats.decoded([b"1"] * PARTS, [int] * PARTS) == [1] * PARTS
+    assert formats.decoded([b"1"] * PARTS, [formats.Decoder(23, 0, SessionSettings({}))] * PARTS) == [1] * PARTS
     assert pacer.yields >= EACH
 
 

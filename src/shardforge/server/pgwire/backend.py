@@ -23,10 +23,10 @@ _FIELD = struct.Struct("!IhIhih").pack
 _NULL = b"\xff\xff\xff\xff"
 
 AUTHENTICATION_OK = b"R\0\0\0\x08\0\0\0\0"
-BIND_COMPLETE = b"2\0\0\0\x04"
+BIND_COMPLETE: Final = b"2\0\0\0\x04"
 CLOSE_COMPLETE = b"3\0\0\0\x04"
 EMPTY_QUERY = b"I\0\0\0\x04"
-NO_DATA = b"n\0\0\0\x04"
+NO_DATA: Final = b"n\0\0\0\x04"
 PARSE_COMPLETE = b"1\0\0\0\x04"
 PORTAL_SUSPENDED = b"s\0\0\0\x04"
 COPY_DONE = b"c\0\0\0\x04"

@@ -14,7 +14,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Sequence
-from typing import cast
+from typing import Final, cast
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
 from shardforge.scheduler.cleanup import followed_by
@@ -36,7 +36,7 @@ LAST_WORD_SECONDS = 10.0
 
 log = logging.getLogger("shardforge.pgwire")
 
-LARGE_READ = 32 * 1024
+LARGE_READ: Final = 32 * 1024
 """After a read of so many bytes, the event loop serves others before it reads this client again."""
 
 

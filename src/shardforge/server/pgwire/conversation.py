@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -22,6 +22,20 @@ from shardforge.server.pgwire.charsets import from_client
 from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, OutOfStepError, send_copy, take_copy
 from shardforge.server.pgwire.delivery import Delivery
 from shardforge.server.pgwire.extended import Extended, Portal
+from shardforge.server.pgwire.frontend import (
+    BIND,
+    CLOSE,
+    DESCRIBE,
+    EXECUTE,
+    FLUSH,
+    FUNCTION_CALL,
+    PARSE,
+    QUERY,
+    SYNC,
+    TERMINATE,
+    UNNAMED_PORTAL,
+    WHOLE_PORTAL,
+)
 from shardforge.server.pgwire.function_call import answer_call
 from shardforge.server.pgwire.greeting import Closed
 from shardforge.server.pgwire.output import Output
@@ -41,13 +55,6 @@ if TYPE_CHECKING:
     from shardforge.server.pgwire.greeting import Greeting
 
 T = TypeVar("T")
-
-QUERY, PARSE, BIND, DESCRIBE, EXECUTE, CLOSE, SYNC, FLUSH, TERMINATE = b"QPBDECSHX"
-FUNCTION_CALL: Final = ord("F")
-UNNAMED_PORTAL: Final = b"P\0"
-"""The most common body of Describe."""
-WHOLE_PORTAL: Final = b"\0\0\0\0\0"
-"""The most common body of Execute: all rows of the unnamed portal."""
 
 UNDER_WAY: Final = -1
 """In place of the position in the output at which a statement's answers end."""
@@ -98,16 +105,6 @@ class Conversation:
         """The body of the last Query or Execute."""
         self._answers_from = self._answers_end = 0
         """The positions in the output between which its answers stand."""
-        self._immediate: dict[int, Callable[[bytes], bool]] = {
-            PARSE: self._parse,
-            BIND: self._bind,
-            DESCRIBE: self._describe,
-            EXECUTE: self._try_execute,
-            SYNC: self._try_sync,
-            QUERY: self._simple.try_answer,
-            FLUSH: self._flush,
-        }
-        """The handlers that answer at once. Each returns False where it would wait; see `is_half_done`."""
 
     # ------------------------------------------------------------ the loop
 
@@ -164,17 +161,17 @@ class Conversation:
         output.add(backend.backend_key_data(session.process_id, session.secret))
         output.ready("I")
 
-    def try_answer(self, messages: Sequence[frontend.Message]) -> int:
+    def try_answer(self, messages: list[frontend.Message]) -> int:
         """Answer as many of the first messages as need no waiting, without a step of the flow; how many.
 
         The next one may be `parked`. Else the flow goes on with it, as it has to wait, takes long, or has failed.
         """
         return yielding.tried(self._answer_first, messages)
 
-    def _answer_first(self, messages: Sequence[frontend.Message]) -> int:
+    def _answer_first(self, messages: list[frontend.Message]) -> int:
         if not self._listening or self._skipping or self.ending or self.cancelled is not None:
             return 0
-        immediate, settings = self._immediate, self.session.settings
+        settings = self.session.settings
         count = 0
         many = len(messages) > SLICE_MESSAGES
         self._slice_ends = self._now_ns() + SLICE_NS if many else 0
@@ -185,8 +182,7 @@ class Conversation:
                     return count
                 if len(body) > LARGE_BYTES:
                     return count  # it takes long in any case
-                handler = immediate.get(kind)
-                if handler is not None and handler(body):
+                if self._try_message(kind, body):
                     continue
                 if kind == TERMINATE or self.parked is not None:
                     return count
@@ -198,6 +194,26 @@ class Conversation:
             fast_paths.failures.note(error)
             return count  # of a handler: nothing was done, and it fails again, or takes long
         return len(messages)
+
+    def _try_message(self, kind: int, body: bytes) -> bool:
+        """Answer a message at once. False: it would wait; see `is_half_done`."""
+        if kind == BIND:
+            return self._extended.try_bind(body)
+        if kind == EXECUTE:
+            return self._try_execute(body)
+        if kind == SYNC:
+            return self._try_sync(body)
+        if kind == QUERY:
+            return self._simple.try_answer(body)
+        if kind == DESCRIBE:
+            self._describe(body)
+        elif kind == PARSE:
+            self._parse(body)
+        elif kind == FLUSH:
+            self.output.mark_due()
+        else:
+            return False
+        return True
 
     def unless_parked(self, begun: Outcome | Parked | None) -> Outcome | None:
         """The outcome of `Session.try_run`, if it has one. A statement that waits becomes `parked`."""
@@ -311,17 +327,14 @@ class Conversation:
         encoding = self.session.settings.client_encoding
         if encoding != UTF8:
             body = from_client(kind, body, encoding)
-        handler = self._immediate.get(kind)
-        done = False
-        if handler is not None:
-            declined = len(body) > LARGE_BYTES
-            if not declined:
-                try:
-                    done = yielding.tried(handler, body)
-                except yielding.DeclinedError:
-                    declined = True
-            if declined:
-                done = await yielding.run_preemptible(handler, body)
+        done, declined = False, len(body) > LARGE_BYTES
+        if not declined:
+            try:
+                done = yielding.tried(self._try_message, kind, body)
+            except yielding.DeclinedError:
+                declined = True
+        if declined:
+            done = await yielding.run_preemptible(self._try_message, kind, body)
         if not done:
             await self._carry_out(kind, body)
 
@@ -456,26 +469,17 @@ class Conversation:
 
     # ------------------------------------------------------------ extended query
 
-    def _parse(self, body: bytes) -> bool:
+    def _parse(self, body: bytes) -> None:
         message = frontend.read_parse(body)
         self.kind = "parse"
         self.session.begin_statement(message.query)
         self._extended.parse(message)
-        return True
 
-    def _bind(self, body: bytes) -> bool:
-        return self._extended.try_bind(body)
-
-    def _describe(self, body: bytes) -> bool:
+    def _describe(self, body: bytes) -> None:
         if body == UNNAMED_PORTAL:
             self._extended.describe_portal("")
         else:
             self._extended.describe(*frontend.read_target(body))
-        return True
-
-    def _flush(self, _: bytes) -> bool:
-        self.output.mark_due()
-        return True
 
     def _try_execute(self, body: bytes) -> bool:
         name, rows_max = ("", 0) if body == WHOLE_PORTAL else frontend.read_execute(body)

@@ -45,7 +45,18 @@ class Template:
     It holds until the statement of that name is another one, or the session's settings or the catalog have changed.
     """
 
-    __slots__ = ("_names", "_version", "decoders", "formats", "named", "portal", "prepared", "shape", "statement")
+    __slots__ = (
+        "_fresh",
+        "_names",
+        "_version",
+        "decoders",
+        "formats",
+        "named",
+        "portal",
+        "prepared",
+        "shape",
+        "statement",
+    )
 
     def __init__(
         self,
@@ -59,6 +70,8 @@ class Template:
         """`prepared` is what the `named` statement has become where something has changed since it was prepared."""
         self._names = session.names()
         self._version = session.settings.version
+        is_fresh = prepared is not None and prepared.has_plan and session.is_fresh(prepared)  # planning may yield
+        self._fresh = prepared.dependencies if prepared is not None and is_fresh else None
         self.portal = form.portal
         self.statement = form.statement
         self.formats = form.result_formats
@@ -68,7 +81,8 @@ class Template:
         self.shape = shape
 
     def holds(self, session: Session) -> bool:
-        """Whether the statement would be bound so again."""
+        """Whether the statement would be bound so again. Its Execute then need not check the plan once more."""
+        self._names.held = self._fresh
         return (
             self._version == session.settings.version
             and self._names is session.names()

@@ -9,7 +9,10 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
+
+from librt.strings import read_i32_be
+from mypy_extensions import i64
 
 from shardforge.errors import NetworkError
 from shardforge.scheduler import sliced
@@ -29,10 +32,26 @@ STARTUP_BYTES_MAX = 10_000
 
 FRAME_BYTES_KEPT = 256
 """The longest form of a Bind that is remembered: names and formats count."""
-_NULL = 0xFFFF_FFFF
+_NULL: Final = 0xFFFF_FFFF
 """The length of a parameter that is NULL."""
 
-COPY_DATA = ord("d")
+QUERY: Final = ord("Q")
+PARSE: Final = ord("P")
+BIND: Final = ord("B")
+DESCRIBE: Final = ord("D")
+EXECUTE: Final = ord("E")
+CLOSE: Final = ord("C")
+SYNC: Final = ord("S")
+FLUSH: Final = ord("H")
+TERMINATE: Final = ord("X")
+FUNCTION_CALL: Final = ord("F")
+COPY_DATA: Final = ord("d")
+
+UNNAMED_PORTAL: Final = b"P\0"
+"""The most common body of Describe."""
+WHOLE_PORTAL: Final = b"\0\0\0\0\0"
+"""The most common body of Execute: all rows of the unnamed portal."""
+_FIRST_ROW: Final = b"\0\0\0\0\1"
 
 _LENGTH = struct.Struct("!I")
 _COUNT = struct.Struct("!H")
@@ -52,9 +71,23 @@ Message: TypeAlias = tuple[int, bytes]
 """One message: its type byte (0 for start-up packets) and its body."""
 
 
+def _endings() -> dict[bytes, list[Message]]:
+    found: dict[bytes, list[Message]] = {}
+    for wanted in (WHOLE_PORTAL, _FIRST_ROW):
+        described: list[Message] = [(DESCRIBE, UNNAMED_PORTAL), (EXECUTE, wanted), (SYNC, b"")]
+        for ending in (described, described[1:]):
+            found[b"".join([struct.pack("!BI", kind, len(body) + 4) + body for kind, body in ending])] = ending
+    return found
+
+
+_ENDINGS: Final = _endings()
+"""The messages that drivers send behind a Bind, by their bytes. They need not be cut each time."""
+_ENDING_BYTES_MAX: Final = max(map(len, _ENDINGS))
+
+
 def _uint32(data: bytes, at: int) -> int:
     """Raises IndexError past the end."""
-    return ((data[at] * 256 + data[at + 1]) * 256 + data[at + 2]) * 256 + data[at + 3]
+    return i64(read_i32_be(data, at)) & 0xFFFF_FFFF
 
 
 class MessageReader:
@@ -151,6 +184,9 @@ class MessageReader:
                     copied = []
                 messages.append((kind, data[start + 5 : end]))
             start = end
+            ending = _ENDINGS.get(data[end:]) if kind == BIND and total - end <= _ENDING_BYTES_MAX else None
+            if ending is not None:
+                return messages + ending
         if copied:
             messages.append((COPY_DATA, b"".join(copied)))
         if start < total:
@@ -268,9 +304,9 @@ def split_bind(body: bytes) -> tuple[bytes, list[bytes | None]]:
         at = 0
         while body[at]:
             at += 1
-        at += 1
-        while body[at]:
-            at += 1
+        at = body.find(b"\0", at + 1)
+        if at < 0:
+            raise malformed("a Bind message that ends early")
         at += 3 + 2 * (body[at + 1] << 8 | body[at + 2])
         before, count = at, body[at] << 8 | body[at + 1]
         at += 2

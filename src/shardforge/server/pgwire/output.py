@@ -31,7 +31,7 @@ _SEVERITIES = {
 _SEVERITIES["DEBUG"] = _SEVERITIES["DEBUG1"]
 """How client_min_messages ranks them; INFO is always told."""
 
-WRITE_BYTES = 64 * 1024
+WRITE_BYTES: Final = 64 * 1024
 """More than this is written out while a result is still being made."""
 READY_BYTES: Final = 6
 
@@ -123,11 +123,13 @@ class Output:
             rest = pieces[due:]
             del pieces[due:]
         self._gone += len(pieces)
-        joined = sliced.gathered(pieces, self._size)
-        self._pieces = rest
+        size, self._pieces = self._size, rest
         self._size = sum(map(len, rest)) if rest else 0
         self._due = 0
-        for data in joined:
+        if size <= WRITE_BYTES:
+            self._write(b"".join(pieces))
+            return
+        for data in sliced.gathered(pieces, size):
             self._write(data)
 
     def _write(self, data: bytes | memoryview) -> None:

@@ -19,7 +19,7 @@ _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
 class Names:
     """A catalog, seen by one user."""
 
-    __slots__ = ("access", "catalog", "path", "scope", "settings_version", "shared", "temporary", "version")
+    __slots__ = ("access", "catalog", "held", "path", "scope", "settings_version", "shared", "temporary", "version")
 
     def __init__(
         self,
@@ -35,6 +35,8 @@ class Names:
         self.settings_version = settings.version
         self.scope: tuple[object, ...] = (catalog.database.id, path, settings.binding)
         """All that the meaning of a text depends on, but for the objects in the catalog."""
+        self.held: object = None
+        """Some `Dependencies` that are known to hold here."""
         self.path = path
         """search_path as it is searched."""
         self.access = access

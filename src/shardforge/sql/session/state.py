@@ -136,6 +136,8 @@ class SessionState(Process):
     def holds(self, dependencies: Dependencies) -> bool:
         """Whether the objects and the settings are still those that something was bound to."""
         names = self.names()
+        if dependencies is names.held:
+            return True
         if dependencies.scope != names.scope:
             shared, own = names.shared, names.temporary
             if shared is None or own is None or dependencies.scope != shared.scope:
