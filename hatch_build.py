@@ -32,7 +32,7 @@ PACKAGE: Final = "shardforge"
 COMPILED: Final = {
     "": "ids",
     "adapters": "blocking clock",
-    "encoding": "json_texts keys",
+    "encoding": "integer_keys json_texts keys",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
     "scheduler": "keytables sliced slices waiting yielding",
     "server": "begun formats sessions statement_log",
@@ -86,6 +86,8 @@ COMPILED: Final = {
 """What is compiled, by package: where the time of point reads and small writes goes."""
 
 BYTE_LOOPS: Final = (
+    "server.formats",
+    "server.pgwire.frontend",
     "server.pgwire.row_writer",
     "sql.bulk.framing",
     "sql.types.cells",

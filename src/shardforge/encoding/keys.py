@@ -31,6 +31,7 @@ from functools import lru_cache
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
+from shardforge.encoding.integer_keys import IntegerKeys
 from shardforge.encoding.json_texts import lexemes_text, pairs_text
 from shardforge.encoding.letters import folded
 from shardforge.encoding.storedtypes import KIND_OF, element_of, is_composite, kind_of, range_of, subtype_of
@@ -411,12 +412,11 @@ def _complement(payload: bytes) -> bytes:
 def key_encoder(columns: Sequence[KeyColumn], prefix: bytes = b"") -> KeyEncoder:
     """A function from the columns' values, in order, to `prefix` and their key bytes.
 
-    Cost:   0.3 us for one integer, 0.2 us more per further column.
     Raises: QueryError 0A000 for a type without a key order (json).
     """
-    encoders = [
-        _column(oid, descending=descending, nulls_first=nulls_first) for oid, descending, nulls_first in columns
-    ]
+    if all(KIND_OF.get(oid) in _WORDS and not descending for oid, descending, _ in columns):
+        return IntegerKeys(prefix, _VALUE, [_NULL_FIRST if column[2] else _NULL_LAST for column in columns]).encode
+    encoders = [_column(oid, descending=down, nulls_first=nulls_first) for oid, down, nulls_first in columns]
     if len(encoders) == 1:
         first = encoders[0]
         return lambda values: prefix + first(values[0])
@@ -562,13 +562,11 @@ def hashed_key_encoder(
     ascending = all(KIND_OF.get(oid) != "numeric" and not descending for oid, descending, _ in columns[:count])
     if count == len(columns) == 1 and ascending:
         # One ascending column: the key bytes are the hash input, except for where NULL sorts.
-        column = _column(columns[0][0], descending=False, nulls_first=columns[0][2])
         null_bucket = bucket_of((None,), (columns[0][0],))
 
         def encode_single(values: Sequence[Any]) -> bytes:
-            value = values[0]
-            encoded = column(value)
-            if value is None:
+            encoded = encode(values)
+            if values[0] is None:
                 return prefixes[null_bucket] + encoded
             return prefixes[(zlib.crc32(encoded) * _SPREAD & 0xFFFF_FFFF) >> 26] + encoded
 

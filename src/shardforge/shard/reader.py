@@ -79,8 +79,7 @@ class ShardReader:
         cache = self._cache
         entry = cache.get(key)
         if entry is None:
-            found = mvcc.newest(self._outline, key)
-            entry = ABSENT if found is None else (found.timestamp, found.value)
+            entry = mvcc.newest_entry(self._outline, key)
             value = entry[1]
             if value is not None and len(value) == STUB_BYTES and is_stub(value):
                 raise LargeRowError(entry[0])

@@ -56,8 +56,8 @@ KINDS: Final = (b"v", b"i", b"c", b"t", b"f")
 """The prefixes of the engine's keys that belong to user keys."""
 
 _pack_u32 = struct.Struct(">I").pack
-_pack_u64 = struct.Struct(">Q").pack
-_unpack_u64 = struct.Struct(">Q").unpack
+_pack_u64: Final = struct.Struct(">Q").pack
+_unpack_u64: Final = struct.Struct(">Q").unpack
 
 
 class Version(NamedTuple):
@@ -216,6 +216,16 @@ def change_at(engine: Engine, key: bytes, timestamp: int) -> tuple[bytes | None,
 def newest(reader: Reader, key: bytes) -> Version | None:
     """The newest version, a tombstone included; None if the key never was (or is collected)."""
     return version_at(reader, key, INFINITY)
+
+
+def newest_entry(outline: Outline, key: bytes) -> tuple[int, bytes | None]:
+    """The timestamp and the value of `newest`; 0 and None if there is none. Every miss of the row cache comes here."""
+    prefix = b"v" + key
+    found = outline.first(prefix + _NEWEST, prefix + _AFTER_OLDEST)
+    if found is None:
+        return 0, None
+    packed: int = _TOP - _unpack_u64(found[0][-8:])[0]
+    return packed >> 1, None if packed & 1 else found[1]
 
 
 def read(reader: Reader, key: bytes, timestamp: int) -> bytes | None:

@@ -32,6 +32,9 @@ DOORS = {
         "storage/sst/writer.py",
     },
     "librt": {
+        "encoding/integer_keys.py",
+        "server/formats.py",
+        "server/pgwire/frontend.py",
         "server/pgwire/row_writer.py",
         "sql/bulk/framing.py",
         "sql/types/cells.py",

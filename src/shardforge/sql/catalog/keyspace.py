@@ -17,6 +17,7 @@ import math
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
+from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -108,6 +109,21 @@ def guard_of(index: Index) -> Index:
     return replace(index, number=index.constraint_oid, columns=columns)
 
 
+def _picker(places: Sequence[int]) -> Callable[[Values], Values]:
+    if len(places) > 1:
+        return itemgetter(*places)
+    return itemgetter(slice(places[0], places[0] + 1) if places else slice(0))
+
+
+class _Fixed(NamedTuple):
+    """The columns behind a key's prefix that have equal values in a span."""
+
+    pick: Callable[[Values], Values]
+    encode: keys.KeyEncoder
+    following: int | None
+    """The place of the next column, if there is one."""
+
+
 class IndexSpace:
     """Keys of one index of one table."""
 
@@ -131,6 +147,7 @@ class IndexSpace:
         """The shard key's columns, when they lead the keys."""
         self._shard_oids = [column_of(table, attnum).type_oid for attnum in self.shard_key]
         self._rest = [place for place, attnum in enumerate(ids) if attnum not in self.shard_key]
+        self._fixed: dict[tuple[int, bool], _Fixed] = {}
         self._told: frozenset[int] | None = None
         self.kind = "range" if table.sharding.kind == "range" else "colocated" if self.shard_key else "hash"
 
@@ -163,9 +180,8 @@ class IndexSpace:
             all_columns = [*self.columns, *suffix]
             encode = keys.key_encoder([all_columns[place] for place in rest])
             oids, number, index = self._shard_oids, self._number, self.index.number
-            return lambda values, shard: (
-                keys.colocated_prefix(shard, oids, number, index) + encode([values[place] for place in rest])
-            )
+            pick = _picker(rest)
+            return lambda values, shard: keys.colocated_prefix(shard, oids, number, index) + encode(pick(values))
         columns = [*self.columns, *suffix]
         if self.kind == "range":
             direct = keys.key_encoder(columns, range_prefix(self._number, self.index.number))
@@ -273,13 +289,10 @@ class IndexSpace:
     ) -> tuple[bytes, bytes | None]:
         """Start and end after the prefix; the end None is the prefix's own end."""
         limited = low is not None or high is not None
-        places = self._places(equal, limited=limited)
-        fixed = [place for place in places if place < len(equal)]
-        columns = [self._all[place] for place in fixed]
-        base = keys.key_encoder(columns)([equal[place] for place in fixed]) if columns else b""
-        if len(fixed) == len(places) or not (limited or not_null):
+        pick, encode, following = self._fixed.get((len(equal), limited)) or self._fix(equal, limited=limited)
+        base = encode(pick(equal))
+        if following is None or not (limited or not_null):
             return base, prefix_end(base) if base else None
-        following = places[len(fixed)]
         if self._all[following][1]:
             low, high = high, low
         start, end = base + _VALUES_START, base + _VALUES_END
@@ -290,6 +303,14 @@ class IndexSpace:
             bound = base + self._encoded(following, high)
             end = prefix_end(bound) if high.inclusive else bound
         return start, end
+
+    def _fix(self, equal: Values, *, limited: bool) -> _Fixed:
+        places = self._places(equal, limited=limited)
+        fixed = [place for place in places if place < len(equal)]
+        following = places[len(fixed)] if len(fixed) < len(places) else None
+        made = _Fixed(_picker(fixed), keys.key_encoder([self._all[place] for place in fixed]), following)
+        self._fixed[len(equal), limited] = made
+        return made
 
     def _encoded(self, place: int, limit: Limit) -> bytes:
         values: Values = [limit.value, *limit.more]

@@ -154,7 +154,7 @@ class _TableState:
 
     def __init__(self) -> None:
         self.holders: dict[LockOwner, int] = {}
-        self.counts = [0] * (len(TableLockMode) + 1)
+        self.counts = [0] * len(_CONFLICT_BITS)
         """The number of holders of each mode."""
         self.granted = 0
         """The modes that anybody holds."""
@@ -211,15 +211,16 @@ class TableLocks:
 
     def try_acquire(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
         """Take the lock in this process, if that needs no waiting."""
-        if owner.held.get(table, 0) & (1 << mode | _ALL):
+        number: int = mode  # compiled code computes slowly with the members of an enumeration
+        if owner.held.get(table, 0) & (1 << number | _ALL):
             return True
         state = self._tables.get(table)
         if state is None:
             state = self._tables[table] = _TableState()
-        elif (state.granted & _CONFLICT_BITS[mode] or state.queue) and self._blocked(state, owner, mode):
+        elif (state.granted & _CONFLICT_BITS[number] or state.queue) and self._blocked(state, owner, mode):
             return False
-        owner.held[table] = state.grant(owner, mode)
-        if mode == TableLockMode.ACCESS_EXCLUSIVE:
+        owner.held[table] = state.grant(owner, number)
+        if 1 << number == _ALL:
             self.exclusive += 1
         return True
 

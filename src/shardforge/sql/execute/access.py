@@ -19,6 +19,11 @@ Pair: TypeAlias = tuple[bytes, bytes]
 Pairs: TypeAlias = list[Pair]
 
 
+def _has_null(values: list[Any]) -> bool:
+    """`None in values` would compare each value with None."""
+    return any(value is None for value in values)
+
+
 class AccessReader:
     """An access of the plan: the keys or spans that it selects, from the values that it is given."""
 
@@ -41,6 +46,7 @@ class AccessReader:
         """The entries that it has read so far. EXPLAIN ANALYZE shows them, and has readers of its own."""
         self.first_goal = 0
         """The goal with which a subquery's scan last began; 0 until it has run. It is only a hint for `ReadAhead`."""
+        self._has_lists = any(match.many for match in access.equal)
         self._nulls = sum([match.null for match in access.equal])
         self._entry_key = self.space.unique_key if access.point else None
         places = [match.expression.index for match in access.equal if isinstance(match.expression, tree.Param)]
@@ -85,13 +91,13 @@ class AccessReader:
         else:
             params = ctx.params
             values = [params[place] for place in self._parameters]
-        if None in values:
+        if _has_null(values):
             return None
         assert self._entry_key is not None, "asked of a point access"
         if self._shard is None:
             return self._entry_key(values, ())
         shard = [value(row, ctx) for value in self._shard]
-        return None if None in shard else self._entry_key(values, shard)
+        return None if _has_null(shard) else self._entry_key(values, shard)
 
     def keys(self, row: Any, ctx: Any) -> list[bytes]:
         """The keys of a point access, each once."""
@@ -116,6 +122,8 @@ class AccessReader:
         """The spans of any other access, each once."""
         if self.access.whole:
             return self.space.whole() if self._shard is None else self._spans_of((), row, ctx)
+        if not self._has_lists:
+            return self._spans_of(tuple([match(row, ctx) for match in self._matches]), row, ctx)
         found: dict[Bounds, None] = {}
         for values in self._combinations(row, ctx):
             found.update(dict.fromkeys(self._spans_of(values, row, ctx)))

@@ -145,7 +145,7 @@ def numeric_coercion(typmod: int, explicit: bool) -> Coercion:
             if value.is_nan():
                 return value
             raise QueryError("numeric field overflow", "22003", detail=f"{field} cannot hold an infinite value.")
-        result = value.quantize(unit, context=EXACT)
+        result = value.quantize(unit, None, EXACT)
         if result.copy_abs() >= limit:
             # With no digit before the point, PostgreSQL writes the bound as 1 and not as a power of ten.
             bound = f"10^{precision - scale}" if precision != scale else "1"
@@ -184,9 +184,9 @@ def receive_numeric(data: bytes) -> Decimal:
     if digits and max(digits) > 9999:
         raise bad_binary('invalid digit in external "numeric" value')
     number = ("%04d" * count) % digits or "0"
-    value = Decimal(number).scaleb(4 * (weight - count + 1), context=EXACT)
+    value = Decimal(number).scaleb(4 * (weight - count + 1), EXACT)
     # Excess digits are cut, not rounded, as numeric_recv does.
-    value = value.quantize(Decimal((0, (1,), -scale)), rounding="ROUND_DOWN", context=EXACT)
+    value = value.quantize(quantum(scale), "ROUND_DOWN", EXACT)
     return checked(value.copy_negate() if sign else value)
 
 
