@@ -78,7 +78,7 @@ class Replica(GroupMember):
         self._defer_timer: asyncio.TimerHandle | None = None
         self._wake: asyncio.Future[None] | None = None
         self._pump: asyncio.Task[None] | None = None
-        self._closing = self._check_due = False
+        self._has_turn = self._closing = self._check_due = False
         self._end: asyncio.Task[None] | None = None
         self._flushing = Flusher(self, self._log, context, lambda: not self.alone, self._wake_pump, self.fail)
         self.compactions = Compactor(self, context, self._flushing.failed, self._check_engine_soon)
@@ -92,8 +92,8 @@ class Replica(GroupMember):
             done(Outcome.UNKNOWN)
             return
         self._proposals.add(Proposal(command, done, stored))
-        self._with.turns.note_command()
-        self._wake_pump()
+        if not self._has_turn:
+            self._with.turns.join(self)
 
     def ordered(self, command: Command) -> asyncio.Future[Outcome]:
         """Propose a command, for somebody who awaits its outcome."""
@@ -118,7 +118,12 @@ class Replica(GroupMember):
     def hurry(self) -> None:
         """Propose what is deferred, without waiting for company any longer."""
         if self._proposals.undefer():
-            self._wake_pump()
+            self._with.turns.join(self)
+
+    def take_turn(self) -> None:
+        """Make entries of what is queued, as soon as the last one is durable."""
+        self._has_turn = bool(self._proposals.queued)
+        self._wake_pump()
 
     def _wake_pump(self) -> None:
         wake = self._wake
@@ -191,7 +196,7 @@ class Replica(GroupMember):
         try:
             while not self._closing or self._proposals.queued:
                 await self._turn()
-                if self._proposals.queued or self._closing or self._node.has_ready() or self.repair.ready:
+                if self._has_turn or self._closing or self._node.has_ready() or self.repair.ready:
                     continue
                 self._wake = asyncio.get_running_loop().create_future()
                 await self._wake
@@ -201,8 +206,7 @@ class Replica(GroupMember):
 
     async def _turn(self) -> None:
         """One group commit: what is queued becomes durable, then what is committed is applied."""
-        if self._proposals.queued:
-            await self._with.turns.next()
+        if self._proposals.queued and (self._has_turn or self._closing):
             proposals, size = self._proposals.next()
             if not self.room.is_ample(self._log, size) and await self._refused_for_room(proposals, size):
                 await asyncio.sleep(0)
@@ -213,6 +217,7 @@ class Replica(GroupMember):
                 await asyncio.sleep(0)
             elif proposals:
                 self._propose(proposals, encode([proposal.command for proposal in proposals]))
+        self._has_turn = self._has_turn and bool(self._proposals.queued)
         node = self._node
         while node.has_ready():
             ready = node.ready()

@@ -1,25 +1,25 @@
-"""When the replicas of a node make log entries of their queued commands: all in one turn of the event loop.
+"""When the replicas of a node make log entries of their queued commands: all in one turn.
 
-An entry costs its write, sync, messages and engine batch whatever it holds. So a turn waits while the loop still brings
-commands. Its entries then share one frame to each other node, and their syncs begin together.
+An entry costs its write, sync, messages and engine batch whatever it holds. So turns keep a gap while the core is full
+(`pacing`). The entries of a turn share one frame to each other node, and their syncs begin together.
 
-Invariant: a turn begins within `QUIET_ITERATIONS` of the loop after the last command came, so a lone client never waits
-for a timer.
+Invariant: without a gap a turn waits for no timer, but only while each iteration of the loop brings more commands.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from shardforge.ports import Clock
+from shardforge.shard.pacing import STEP_NS, TICK_NS, is_late, next_gap_ns
 
-QUIET_ITERATIONS: Final = 3
-"""A client's statement may take so many iterations of the loop to become a command."""
-WAIT_NS: Final = 2_000_000
-"""A turn waits so long for each entry that it will make: more entries need more commands to pay for them."""
-WAIT_NS_MAX: Final = 16_000_000
+if TYPE_CHECKING:
+    from shardforge.shard.replica import Replica
+
+PATIENCE_NS: Final = 2_000_000
+"""Commands that keep coming put a turn off until it has been wanted for so long."""
 
 
 class Turns:
@@ -28,49 +28,63 @@ class Turns:
     def __init__(self, clock: Clock) -> None:
         self.on_turn: Callable[[], None] = lambda: None
         """It is called when a turn begins, and may still queue commands for it."""
+        self.gap_ns = 0
         self._clock = clock
-        self._wanted = self._releasing = False
-        self._waiters: list[asyncio.Future[None]] = []
-        self._since_ns = 0
-        self._quiet = 0
-
-    def note_command(self) -> None:
-        """A replica has queued a command: more may be about to come."""
-        self._quiet = 0
+        self._replicas: dict[Replica, None] = {}
+        self._wanted = self._open = self._stirred = self._late_company = False
+        self._wanted_ns = self._turn_ns = self._tick_ns = 0
+        self._reading = (0, 0)
+        """When the busy time was last read, and how much it was."""
 
     def want(self) -> None:
         """Have a turn begin soon."""
-        self._quiet = 0
+        self._stirred = True
         if not self._wanted:
-            self._wanted, self._since_ns = True, self._clock.monotonic_ns()
-            asyncio.get_running_loop().call_soon(self._look)
+            self._wanted, self._wanted_ns = True, self._clock.monotonic_ns()
+            asyncio.get_running_loop().call_soon(self._consider)
+        elif not self._late_company:
+            self._late_company = is_late(self.gap_ns, self._clock.monotonic_ns() - self._turn_ns)
 
-    def next(self) -> asyncio.Future[None]:
-        """Done when the replicas make their next entries."""
-        if not self._wanted and not self._releasing:
+    def join(self, replica: Replica) -> None:
+        """A replica has queued a command."""
+        self._replicas[replica] = None
+        if not self._open:
             self.want()
-        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.append(waiter)
-        return waiter
+
+    def reopen(self) -> None:
+        """Let commands join the last turn, until `release`: their timestamps have come."""
+        self._open = True
 
     def release(self) -> None:
-        """Let the replicas make entries without a further turn, also those that a command has only just woken."""
-        if not self._releasing:
-            self._releasing = True
-            asyncio.get_running_loop().call_soon(self._wake_all)
+        """Let the replicas make their entries."""
+        replicas, self._replicas, self._open = self._replicas, {}, False
+        for replica in replicas:
+            replica.take_turn()
 
-    def _look(self) -> None:
-        self._quiet += 1
-        waited_ns = self._clock.monotonic_ns() - self._since_ns
-        if self._quiet < QUIET_ITERATIONS and waited_ns < min(WAIT_NS * max(1, len(self._waiters)), WAIT_NS_MAX):
-            asyncio.get_running_loop().call_soon(self._look)
-            return
-        self._wanted = False
-        self.on_turn()
-        self.release()
+    def _consider(self) -> None:
+        now_ns = self._clock.monotonic_ns()
+        if now_ns - self._tick_ns >= TICK_NS:
+            self._tick(now_ns)
+        left_ns = self._turn_ns + self.gap_ns - now_ns
+        if left_ns * 2 > STEP_NS:  # timers count whole milliseconds
+            asyncio.get_running_loop().call_later(left_ns / 1e9, self._begin)
+        elif self._stirred and now_ns - self._wanted_ns < PATIENCE_NS:
+            self._stirred = False
+            asyncio.get_running_loop().call_soon(self._consider)
+        else:
+            self._begin()
 
-    def _wake_all(self) -> None:
-        waiters, self._waiters, self._releasing = self._waiters, [], False
-        for waiter in waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+    def _tick(self, now_ns: int) -> None:
+        share = 0.0
+        if self._late_company:  # else the share does not matter, and a lone client is spared the system calls
+            before, self._reading = self._reading, (now_ns, sum(self._clock.busy_ns()))
+            share = (self._reading[1] - before[1]) / (now_ns - before[0])
+        self.gap_ns = next_gap_ns(self.gap_ns, now_ns - self._tick_ns, share, late_company=self._late_company)
+        self._tick_ns, self._late_company = now_ns, False
+
+    def _begin(self) -> None:
+        self._wanted, self._open, self._turn_ns = False, True, self._clock.monotonic_ns()
+        try:
+            self.on_turn()
+        finally:
+            self.release()

@@ -158,6 +158,11 @@ class Faults:
         await asyncio.sleep(seconds)
         self._world.slow.discard(node.id)
 
+    async def full_core(self, _node: SimNode, seconds: float) -> None:
+        """All nodes find their cores full, and pace their turns. That lasts into the faults that follow."""
+        for node in self._nodes:
+            node.clock.fill_core(PAUSE_SECONDS[1] + 2 * seconds)
+
     async def broken_disk(self, node: SimNode, seconds: float) -> None:
         """A disk is full or fails; the node goes on by itself when it is well."""
         self._world.broken[node.id] = self._world.random.choice((errno.ENOSPC, errno.EIO))
@@ -324,6 +329,7 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "weather": Faults.weather,
     "late": Faults.late,
     "slow-disk": Faults.slow_disk,
+    "full-core": Faults.full_core,
     "broken-disk": Faults.broken_disk,
     "full-disk": Faults.full_disk,
     "damage": Faults.damage,

@@ -121,6 +121,7 @@ class SimClock:
         self._node = node
         self._rate = rate
         self.wall_offset_us = wall_offset_us
+        self._waited_ns = self._full_until_ns = 0
 
     def monotonic_ns(self) -> int:
         """Nanoseconds of this clock since the world began."""
@@ -131,8 +132,13 @@ class SimClock:
         return self._world.time.now_us() + self.wall_offset_us
 
     def busy_ns(self) -> tuple[int, int]:
-        """Work takes no virtual time."""
-        return 0, 0
+        """Work takes no virtual time, so the node is busy only while its core is said to be full."""
+        return 0, self._waited_ns - max(0, self._full_until_ns - self.monotonic_ns())
+
+    def fill_core(self, seconds: float) -> None:
+        """Let the next seconds, and no more, count as time in which the node waits for its core."""
+        self._waited_ns = self.busy_ns()[1] + int(seconds * 1e9)
+        self._full_until_ns = self.monotonic_ns() + int(seconds * 1e9)
 
     async def sleep(self, seconds: float) -> None:
         """Wait, by this clock."""

@@ -1,10 +1,13 @@
-"""The replicas of a node make their entries together, and wait for company only while commands come."""
+"""The replicas of a node make their entries together, and wait for company only while that pays."""
 
 from __future__ import annotations
 
 import asyncio
 
-from shardforge.shard.turns import QUIET_ITERATIONS, WAIT_NS, WAIT_NS_MAX, Turns
+import pytest
+
+from shardforge.shard.pacing import STEP_NS, TICK_NS, next_gap_ns
+from shardforge.shard.turns import PATIENCE_NS, Turns
 
 ITERATION_NS = 100_000
 
@@ -16,39 +19,45 @@ class Clock:
         return self.now
 
 
-async def iterations_until_turn(replicas: int, commands: int) -> int:
-    """With a new command in each of the first iterations of the loop."""
-    clock = Clock()
+class Replica:
+    turns = 0
+
+    def take_turn(self) -> None:
+        self.turns += 1
+
+
+@pytest.mark.parametrize(("commands", "iterations"), [(1, 2), (10, 11), (1000, PATIENCE_NS // ITERATION_NS)])
+async def test_a_turn_waits_while_each_iteration_brings_a_command(commands: int, iterations: int) -> None:
+    clock, first, other = Clock(), Replica(), Replica()
     turns = Turns(clock)
-    waiters = [turns.next() for _ in range(replicas)]
-    begun, count = asyncio.Event(), 0
-    turns.on_turn = begun.set
-    while not begun.is_set():
-        count += 1
+    turns.join(first)
+    while not first.turns:
         clock.now += ITERATION_NS
-        if count <= commands:
-            turns.note_command()
+        if clock.now <= commands * ITERATION_NS:
+            turns.join(other)
         await asyncio.sleep(0)
-    await asyncio.sleep(0)
-    assert all(waiter.done() for waiter in waiters)
-    return count
+    assert (clock.now // ITERATION_NS, first.turns, other.turns) == (iterations, 1, 1)
 
 
-async def test_a_lone_command_waits_for_a_few_iterations() -> None:
-    assert await iterations_until_turn(replicas=1, commands=0) == QUIET_ITERATIONS
+def test_commands_whose_timestamps_have_come_need_no_further_turn() -> None:
+    turns, replica = Turns(Clock()), Replica()
+    turns.reopen()
+    turns.join(replica)  # asking for a turn would fail here, without an event loop
+    turns.release()
+    assert replica.turns == 1
 
 
-async def test_a_turn_waits_while_commands_come() -> None:
-    assert await iterations_until_turn(replicas=1, commands=10) == 9 + QUIET_ITERATIONS
-
-
-async def test_a_turn_of_more_entries_waits_longer_but_not_for_ever() -> None:
-    waits = [await iterations_until_turn(replicas, commands=1000) * ITERATION_NS for replicas in (1, 3, 100)]
-    assert waits == [WAIT_NS, 3 * WAIT_NS, WAIT_NS_MAX]
-
-
-async def test_a_replica_that_is_stopped_keeps_no_other_from_its_turn() -> None:
-    turns = Turns(Clock())
-    stopped, other = turns.next(), turns.next()
-    stopped.cancel()
-    assert await asyncio.wait_for(other, 10) is None
+@pytest.mark.parametrize(
+    ("gap", "ticks", "share", "company", "after"),
+    [
+        (0, 1, 0.91, True, 1),
+        (3, 5, 1.0, True, 4),
+        (8, 1, 1.0, True, 8),
+        (3, 1, 0.85, True, 3),
+        (3, 1, 0.79, True, 2),
+        (3, 1, 1.0, False, 2),
+        (8, 100, 0.1, True, 0),
+    ],
+)
+def test_the_gap_follows_the_busy_share(gap: int, ticks: int, share: float, company: bool, after: int) -> None:
+    assert next_gap_ns(gap * STEP_NS, ticks * TICK_NS, share, late_company=company) == after * STEP_NS

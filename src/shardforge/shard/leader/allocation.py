@@ -65,6 +65,7 @@ class Allocation:
             self._oracle.allocate(total, partial(self._stamp_all, marked))
 
     def _stamp_all(self, marked: list[tuple[Writer, int]], timestamps: Sequence[Timestamp] | DatabaseError) -> None:
+        self._turns.reopen()
         for writer, first in marked:
             if isinstance(timestamps, DatabaseError):
                 writer.fail(timestamps)

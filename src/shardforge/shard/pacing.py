@@ -1,0 +1,28 @@
+"""The gap between the turns of a process. It grows while the core is full, so that fewer entries hold more commits.
+
+A gap is of no use where all writers wait long before its end, as a lone writer beside a long query does. So it also
+shrinks unless commands find company in its last part.
+PURE.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+TICK_NS: Final = 10_000_000
+STEP_NS: Final = 1_000_000
+GAP_NS_MAX: Final = 8_000_000
+FULL_SHARE: Final = 0.9
+FREE_SHARE: Final = 0.8
+
+
+def is_late(gap_ns: int, since_turn_ns: int) -> bool:
+    """Whether a much shorter gap would have missed a command that came so long after the last turn."""
+    return since_turn_ns * 2 >= gap_ns
+
+
+def next_gap_ns(gap_ns: int, passed_ns: int, busy_share: float, *, late_company: bool) -> int:
+    """The gap after one or more ticks. `late_company`: a late command has joined others in them."""
+    if busy_share < FREE_SHARE or not late_company:
+        return max(0, gap_ns - passed_ns // TICK_NS * STEP_NS)
+    return min(GAP_NS_MAX, gap_ns + STEP_NS) if busy_share > FULL_SHARE else gap_ns
