@@ -7,7 +7,7 @@ from shardforge.node.controller.shard_map import ShardMap
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.rpc.calls import Calls
 from shardforge.shard.peers import NoPeers
-from shardforge.txn.shards.controller_term import ControllerTerm
+from shardforge.txn.shards.controller_rows import ControllerRows
 from shardforge.txn.store import Store
 from tests.inline import Inline
 from tests.peers import until
@@ -17,7 +17,7 @@ async def map_of(store: Store) -> ShardMap:
     """The map as a new controller finds it."""
     node, clock = store.host.node, SystemClock()
     leaders = ShardLeaders(store.services, Calls(node, NoPeers(), lambda: node), Inline())
-    shards = ShardMap(ControllerTerm(store, clock), store.client, clock, leaders, lambda _: node)
+    shards = ShardMap(ControllerRows(store, clock), store.client, clock, leaders, lambda _: node)
     await shards.load()
     return shards
 

@@ -43,7 +43,7 @@ class Three:
         await asyncio.gather(*(node.start() for node in self.nodes.values()))
         await until(lambda: all(node.instance for node in self.nodes.values()))
 
-    async def serving(self, *, other_than: int = 0) -> Node:
+    async def controller(self, *, other_than: int = 0) -> Node:
         """The controller, once it looks after the cluster."""
 
         def found() -> list[Node]:

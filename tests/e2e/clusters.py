@@ -136,7 +136,7 @@ class ClusterProcesses:
             assert time.monotonic() < deadline, f"the cluster does not settle: {status}"
             time.sleep(0.1)
 
-    def serving(self) -> int:
+    def controller(self) -> int:
         """The number of the controller now."""
         return int(self.settle()["serving_node"])
 

@@ -106,7 +106,7 @@ def writing(cluster: ClusterProcesses) -> Iterator[Writer]:
 
 def ask(cluster: ClusterProcesses, method: str, body: object) -> bool:
     """Ask the controller what `shardforge shard split` and `merge` ask. Return whether it has said that it is done."""
-    node = cluster.nodes[cluster.serving()]
+    node = cluster.nodes[cluster.controller()]
     try:
         Remote(f"{node.host}:{node.port}").ask(method, msgspec.msgpack.encode(body))
     except DatabaseError:

@@ -219,7 +219,7 @@ def rows(conditions: Conditions, columns: list[str], first: int, count: int) -> 
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_shard_leaves_out_what_the_leading_node_would(seed: int) -> None:
+def test_a_shard_leaves_out_what_the_controller_would(seed: int) -> None:
     asyncio.run(_compared(Conditions(random.Random(seed))))
 
 

@@ -75,7 +75,7 @@ async def a_replica_lags_behind_a_read_index(s: Stage) -> None:
 async def _follower(s: Stage, level: str) -> Session:
     """A session at node 3, which follows shard 1."""
     await asyncio.sleep(MAX_STALENESS_MS / 1000)
-    session = s.cluster[3].session(await s.cluster[3].serving.following.ready("bounded"))
+    session = s.cluster[3].session(await s.cluster[3].lifecycle.stale_reads.ready("bounded"))
     await session.execute(f"SET shardforge.consistency_level = '{level}'")
     assert session.instance.reads_past
     return session

@@ -89,7 +89,7 @@ def test_a_node_that_cannot_read_its_own_replicas_comes_back_too(monkeypatch: py
     run_scene(scene)
 
 
-def test_a_node_serves_again_after_an_internal_error_in_its_term(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_serves_again_after_an_internal_error_in_its_incarnation(monkeypatch: pytest.MonkeyPatch) -> None:
     served = []
 
     def failing_once(*_: object) -> None:
@@ -182,7 +182,7 @@ async def a_node_stalls(cluster: Cluster) -> None:
         await asyncio.sleep(3.2)
         cluster.resume(3)
         await asyncio.sleep(1)
-    assert [node.instance for node in cluster.nodes] == instances, "a stall has cost a term"
+    assert [node.instance for node in cluster.nodes] == instances, "a stall has cost an incarnation"
 
 
 async def the_controller_hears_no_reports(cluster: Cluster) -> None:
@@ -235,7 +235,7 @@ MUTANTS = {
     "silence counts although the other node makes no rounds": (
         (LinkTable.end_round, "report.round != record.seen_round", "True"),
         lambda: run_scene(a_node_stalls),
-        "a stall has cost a term",
+        "a stall has cost an incarnation",
     ),
     "a leader that is not heard has to hand over": (
         (leaders.transfers_of, " or leader not in view.sight.alive", ""),

@@ -1,4 +1,4 @@
-"""A node's terms: what the loss or the stop of a node costs which sessions, and what a minority still answers."""
+"""A node's incarnations: what the loss or the stop of a node costs which sessions, and what a minority still answers."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_a_node_without_its_lease_admits_nobody_by_its_old_catalog() -> None:
 
 def test_a_minority_reads_the_past_and_writes_nothing() -> None:
     async def scene(cluster: Cluster) -> None:
-        client, stale = await cluster.session(1), cluster[3].serving.following
+        client, stale = await cluster.session(1), cluster[3].lifecycle.stale_reads
         await client.run(*TABLE)
         await asyncio.sleep(1.5)
         cluster.cut(3)
@@ -164,7 +164,7 @@ def test_a_node_that_stops_shares_out_its_shards_and_nobody_waits_for_it(seed: i
         client = await busy_client(cluster, 2)
         terms, began = [replica.term for replica in cluster[2].host.replicas], now()
         writing = writer.start(*["UPDATE t SET v = v - 1 WHERE id % 10 = 0"] * 10)
-        await cluster[1].serving.hand_over()
+        await cluster[1].lifecycle.hand_over()
         await cluster.crash(1)
         assert await writing == "ok"
         await writer.run("CREATE TABLE u (a int)")
@@ -177,20 +177,20 @@ def test_a_node_that_stops_shares_out_its_shards_and_nobody_waits_for_it(seed: i
     run_scene(scene, shards=4, seed=seed)
 
 
-def test_a_term_ends_though_the_node_stops_amid_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_incarnation_ends_though_the_node_stops_amid_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scene(cluster: Cluster) -> None:
-        term, steps = cluster[3].serving.term, []
+        incarnation, steps = cluster[3].lifecycle.incarnation, []
 
         async def slowly() -> None:
             steps.append("begun")
             await asyncio.sleep(1)
-            await Incarnation.end(term)
+            await Incarnation.end(incarnation)
             steps.append("ended")
 
-        monkeypatch.setattr(term, "end", slowly)
+        monkeypatch.setattr(incarnation, "end", slowly)
         cluster.cut(3)
         await until(lambda: steps)
-        await cluster[3].serving.stop()
+        await cluster[3].lifecycle.stop()
         assert steps == ["begun", "ended"]
 
     run_scene(scene)
@@ -206,7 +206,7 @@ def test_a_failure_to_begin_is_told_and_the_next_attempt_serves(monkeypatch: pyt
 
     async def scene(cluster: Cluster) -> None:
         with pytest.raises(ZeroDivisionError):
-            await cluster[1].serving.first_term()
+            await cluster[1].lifecycle.first_incarnation()
         await (await cluster.session(1)).run(*TABLE)
 
     monkeypatch.setattr(Incarnation, "begin", failing)

@@ -17,11 +17,11 @@ def whole(found: dict[str, Any]) -> list[Table]:
 def summary(found: dict[str, Any]) -> Table:
     """The cluster in a few lines."""
     table = Table.grid(padding=(0, 2))
-    serving = found["serving_node"]
+    controller_node = found["serving_node"]
     table.add_row("health", found["summary"])
     table.add_row("cluster", f"{found['cluster']} ({found['cluster_id']})")
     table.add_row("version", _version(found))
-    table.add_row("controller", "nobody: read only" if serving is None else f"node {serving}")
+    table.add_row("controller", "nobody: read only" if controller_node is None else f"node {controller_node}")
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
     table.add_row("unavailable shards", str(found["unavailable_shards"]))
     for link in found.get("cut_links", ()):

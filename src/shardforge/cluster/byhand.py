@@ -31,7 +31,7 @@ class ScatterPlan(NamedTuple):
     transfers: list[Transfer]
 
 
-def check_move(view: View, shard: ShardState, move: Move, serving: NodeId, busy: Collection[ShardId]) -> None:
+def check_move(view: View, shard: ShardState, move: Move, controller_node: NodeId, busy: Collection[ShardId]) -> None:
     """Raise unless the move may begin now; `busy` shards move already.
 
     Raises: QueryError 42704 for a node without a vote in the shard or that is not there, 42710 where there is a replica
@@ -48,7 +48,7 @@ def check_move(view: View, shard: ShardState, move: Move, serving: NodeId, busy:
         raise ConsensusError(f"the members of {name} are changing, or too few", "55006", hint="Try again.")
     if target not in view.able:
         raise ConsensusError(f"node {target} is not to hold replicas that vote", "55000")
-    if shard.id == META_SHARD and source == serving:
+    if shard.id == META_SHARD and source == controller_node:
         raise ConsensusError(
             f"node {source} serves, so the meta shard stays on it",
             "55000",

@@ -50,7 +50,7 @@ class NodeStatus(NamedTuple):
 
     member: Member
     alive: bool
-    serving: bool
+    is_controller: bool
     replicas: int
     leaders: int
     silent_seconds: float
@@ -83,7 +83,7 @@ def counts(document: Mapping[str, Any]) -> Known:
 def document(
     name: str,
     cluster_id: str,
-    serving: NodeId | None,
+    controller_node: NodeId | None,
     nodes: Sequence[NodeStatus],
     shards: Sequence[ShardStatus],
     factor: int,
@@ -94,19 +94,19 @@ def document(
 ) -> dict[str, Any]:
     """The whole document. `links`: see `Connectivity.faults`."""
     links = links or {}
-    alive = {figures.member.id for figures in nodes if figures.alive}
-    staying = machine_count(figures.member for figures in nodes if figures.member.state == ACTIVE)
+    alive = {node.member.id for node in nodes if node.alive}
+    staying = machine_count(node.member for node in nodes if node.member.state == ACTIVE)
     wanted = copies_wanted(factor, staying, machines_ever)
     described = [_shard(shard, alive, wanted) for shard in shards]
     found = {
         "cluster": name,
         "cluster_id": cluster_id,
         "cluster_version": version.label,
-        "serving_node": serving,
-        "read_only": serving is None,
+        "serving_node": controller_node,
+        "read_only": controller_node is None,
         "replication_factor": factor,
         "copies_wanted": wanted,
-        "nodes": [_node(figures) for figures in nodes],
+        "nodes": [_node(node) for node in nodes],
         "shards": described,
         "under_replicated_shards": sum(not shard["replicated"] for shard in described),
         "unavailable_shards": sum(not shard["available"] for shard in described),
@@ -154,28 +154,28 @@ def _named(nodes: Sequence[int]) -> str:
     return f"node {nodes[0]}" if len(nodes) == 1 else f"nodes {', '.join(map(str, nodes))}"
 
 
-def _node(figures: NodeStatus) -> dict[str, Any]:
-    member = figures.member
+def _node(node: NodeStatus) -> dict[str, Any]:
+    member = node.member
     return {
         "id": member.id,
         "address": member.address,
         "state": member.state,
-        "alive": figures.alive,
-        "serving": figures.serving,
-        "excluded": figures.excluded,
+        "alive": node.alive,
+        "serving": node.is_controller,
+        "excluded": node.excluded,
         "observer": member.observer,
         "version": release_of(member.version),
-        "holds_version": figures.holds_version,
-        "replicas": figures.replicas,
-        "leaders": figures.leaders,
-        "silent_seconds": round(figures.silent_seconds, 1),
-        "disk": None if figures.space is None else figures.space.pressure.name.lower(),
-        "disk_free_bytes": None if figures.space is None else figures.space.free,
-        "disk_bytes": None if figures.space is None else figures.space.total,
-        "repaired": list(figures.repaired),
-        "loop_lag_ms": round(figures.lag_ms, 1),
-        "clock_offset_us": figures.clock_offset_us,
-        "clock_wrong": is_far(figures.clock_offset_us),
+        "holds_version": node.holds_version,
+        "replicas": node.replicas,
+        "leaders": node.leaders,
+        "silent_seconds": round(node.silent_seconds, 1),
+        "disk": None if node.space is None else node.space.pressure.name.lower(),
+        "disk_free_bytes": None if node.space is None else node.space.free,
+        "disk_bytes": None if node.space is None else node.space.total,
+        "repaired": list(node.repaired),
+        "loop_lag_ms": round(node.lag_ms, 1),
+        "clock_offset_us": node.clock_offset_us,
+        "clock_wrong": is_far(node.clock_offset_us),
         "joined_us": member.joined_us,
         "locality": member.locality,
         "machine": member.machine or member.id,

@@ -1,18 +1,18 @@
 """This package assembles a running node from the other packages, and manages the cluster.
 
 `Node` is the entry point: it is started from a configuration, and stopped again. Start reading at `node.py`. The
-*controller* is the process that leads the meta shard. A *term* is one membership of a node, with its sessions.
+*controller* is the process that leads the meta shard. An *incarnation* is one stay of a node on the roster.
 
     joining and belonging    membership/  keyring
     every node's duties      agent  reports  shard_leaders  admin  public  metrics  space
-    serving clients          term (when one begins and ends)  incarnation (what it has)  stale_reads
+    serving clients          lifecycle (when incarnations begin and end)  incarnation (what one has)  stale_reads
     stopping                 leadership
     the cluster controller   controller/
     after a loss             recovery  unreadable
 
 The decisions about the cluster are plain functions in `cluster/`; this package collects their input and acts on them.
 
-Invariants: no lock, cache or plan of a term outlives it. A stop needs no clean-up to be safe, because every
+Invariants: no lock, cache or plan of an incarnation outlives it. A stop needs no clean-up to be safe, because every
 start is a recovery.
 """
 

@@ -84,15 +84,15 @@ class Operations:
 
     async def status(self) -> dict[str, Any]:
         """The status document, by the controller where there is one."""
-        serving = self._peering.controller_node()
-        if serving is not None and serving != self._host.node:
+        controller_node = self._peering.controller_node()
+        if controller_node is not None and controller_node != self._host.node:
             try:
-                answer = await self._calls.to(serving, STATUS, b"")
+                answer = await self._calls.to(controller_node, STATUS, b"")
             except DatabaseError:
                 return self._own_status(None)
             return completed_status(json.loads(answer))
         controller = self._controller()
-        return self._own_status(serving, None if controller is None else await controller.look_now())
+        return self._own_status(controller_node, None if controller is None else await controller.look_now())
 
     async def status_for_stranger(self, standing: Standing, _body: bytes) -> bytes:
         """The status document for a command. Only an operator sees keys of rows."""
@@ -140,9 +140,9 @@ class Operations:
 
         Unless it is the controller, it knows only whether they have leaders and voters.
         """
-        serving = self._peering.controller_node()
-        if self._controller() is not None or serving is None:
-            return counts(self._own_status(serving))
+        controller_node = self._peering.controller_node()
+        if self._controller() is not None or controller_node is None:
+            return counts(self._own_status(controller_node))
         book = self._peering.book
         wanted = copies_wanted(self._live.now.replication.factor, machine_count(book.members), book.machines_ever)
         replicas = self._host.live
@@ -192,7 +192,7 @@ class Operations:
 
     # ---- the document ----------------------------------------------------------------------------
 
-    def _own_status(self, serving: NodeId | None, problems: Problems | None = None) -> dict[str, Any]:
+    def _own_status(self, controller_node: NodeId | None, problems: Problems | None = None) -> dict[str, Any]:
         """`problems` of replicas, as they were found just now."""
         controller = self._controller()
         host = self._host
@@ -205,12 +205,12 @@ class Operations:
             shards = [self._shard_status(replica) for replica in host.replicas]
         led = Counter(shard.leader for shard in shards)
         watch = self._peering.link_watch
-        nodes = [self._node_status(member, controller, serving, led[member.id]) for member in members]
+        nodes = [self._node_status(member, controller, controller_node, led[member.id]) for member in members]
         nodes = [node._replace(excluded=node.member.id in watch.verdict.excluded) for node in nodes]
         return document(
             self._identity.cluster_name,
             self._identity.cluster_id,
-            serving,
+            controller_node,
             nodes,
             shards,
             self._live.now.replication.factor,
@@ -235,14 +235,14 @@ class Operations:
         )
 
     def _node_status(
-        self, member: Member, controller: ClusterController | None, serving: NodeId | None, leaders: int
+        self, member: Member, controller: ClusterController | None, controller_node: NodeId | None, leaders: int
     ) -> NodeStatus:
         host = self._host
         if member.id == host.node:
             return NodeStatus(
                 replace(member, token="", version=__version__),
                 True,
-                serving == host.node,
+                controller_node == host.node,
                 len(host.replicas),
                 leaders,
                 0.0,
@@ -253,7 +253,7 @@ class Operations:
                 clock_offset_us=self._peering.timekeeper.offset_us,
             )
         if controller is None:
-            return NodeStatus(member, False, serving == member.id, 0, leaders, 0.0, 0.0)
+            return NodeStatus(member, False, controller_node == member.id, 0, leaders, 0.0, 0.0)
         heard = controller.heard_at.get(member.id)
         silent = self._now() - (heard or controller.began)
         report = controller.reports.get(member.id)

@@ -176,7 +176,7 @@ class NodeAgent:
         if meta is not None and self._host.node in meta.members.voters:
             return meta.lead
         if self._clock.monotonic_ns() / 1e9 - self._asked_at < BELIEF_SECONDS:
-            return self.book.serving
+            return self.book.controller
         return None
 
     @property

@@ -126,7 +126,7 @@ class Incarnation:
         instance.renewer = renewer = Renewer(store, catalog, clock, enabled=config.sql.auto_analyze)
         if config.columns.enabled:
             instance.columnar = _columnar(instance, store, workers, renewer, machine)
-        term = cls(
+        incarnation = cls(
             store,
             instance,
             {
@@ -135,8 +135,8 @@ class Incarnation:
                 "unreadable": tell_unreadable(host, instance, clock),
             },
         )
-        await undone_by(term._prepare_logins(), term.end)
-        return term
+        await undone_by(incarnation._prepare_logins(), incarnation.end)
+        return incarnation
 
     async def _prepare_logins(self) -> None:
         """No client may come in before the rules and the first password hold."""

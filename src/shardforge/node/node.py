@@ -1,6 +1,6 @@
 """The composition root: a configuration becomes one running node, and stops again.
 
-Order of start: data directory (locked), logs, replicas (recovery), the first term. The listener
+Order of start: data directory (locked), logs, replicas (recovery), the first incarnation. The listener
 opens early, and clients wait. The reverse to stop. A stop needs no clean-up to be safe: start-up is recovery.
 """
 
@@ -31,6 +31,7 @@ from shardforge.node.controller.consistency_check import VERIFY, Verification
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
 from shardforge.node.keyring import Keyring
+from shardforge.node.lifecycle import Lifecycle
 from shardforge.node.membership.address import AddressAnnouncer
 from shardforge.node.membership.admission import AdmissionService
 from shardforge.node.membership.arrival import Arrival
@@ -44,7 +45,6 @@ from shardforge.node.reloading import Reloader
 from shardforge.node.replication_metrics import replication_metrics
 from shardforge.node.reports import AddressBook
 from shardforge.node.space import DiskWatch
-from shardforge.node.term import TermRunner
 from shardforge.ports import Network
 from shardforge.rpc.calls import Method
 from shardforge.server.authentication import is_trusted, origin_of
@@ -119,7 +119,7 @@ class Node:
         self.clock = SystemClock()
         self.host: Host | None = None
         self.services: ShardServices | None = None
-        self.serving: TermRunner | None = None
+        self.lifecycle: Lifecycle | None = None
         self.peering: NodeAgent | None = None
         self.admitting: AdmissionService | None = None
         self.operations: Operations | None = None
@@ -161,13 +161,13 @@ class Node:
     @property
     def store(self) -> Store | None:
         """The store of that instance."""
-        term = None if self.serving is None else self.serving.term
-        return None if term is None else term.store
+        incarnation = None if self.lifecycle is None else self.lifecycle.incarnation
+        return None if incarnation is None else incarnation.store
 
     @property
     def controller(self) -> ClusterController | None:
         """The cluster's controller, while this node leads the meta shard."""
-        return None if self.serving is None else self.serving.controller
+        return None if self.lifecycle is None else self.lifecycle.controller
 
     @property
     def advertised(self) -> str:
@@ -298,7 +298,7 @@ class Node:
             self.operations.leader_of,
         )
         founders = {NodeId(n): address for n, address in founding.nodes.items()}
-        self.serving = TermRunner(
+        self.lifecycle = Lifecycle(
             self.live,
             self.services,
             self.peering,
@@ -322,10 +322,10 @@ class Node:
             self._disk = DiskWatch(self.host, local.directory, self._blocking, self.clock)
             await self._disk.start()
         self.host.start()
-        self.serving.start()
-        self.sessions.following = self.serving.following
+        self.lifecycle.start()
+        self.sessions.stale_reads = self.lifecycle.stale_reads
         if self.host.find_meta() is not None and self.host.meta.alone:
-            await self.serving.first_term()
+            await self.lifecycle.first_incarnation()
         self._monitoring.start()
         log.info("ready for connections on %s:%d", *self.address)
 
@@ -361,11 +361,16 @@ class Node:
         return {} if self._metrics is None else self._metrics.read()
 
     def _store_metrics(self) -> MetricValues:
-        if self.serving is None or self._reloader is None:
+        if self.lifecycle is None or self._reloader is None:
             return {}
         own = {**self._reloader.figures(), "ready": int(self.sessions.ready)}
         stored = {} if self.store is None else self.store.metrics()
-        return {**own, **self.serving.following.figures(), **stored, **replication_metrics(self.serving.term)}
+        return {
+            **own,
+            **self.lifecycle.stale_reads.figures(),
+            **stored,
+            **replication_metrics(self.lifecycle.incarnation),
+        }
 
     def _use_certificates(self, certificates: Certificates) -> None:
         if self.network is not None and self.server is not None:
@@ -417,8 +422,8 @@ class Node:
             log.info("draining connections")
             lone = self.config.cluster.observer or (self.host is not None and self.host.alone)
             await self.server.drain(DRAIN_SECONDS if lone else DRAIN_SECONDS / 4)
-        if self.serving is not None:
-            await self.serving.hand_over()
+        if self.lifecycle is not None:
+            await self.lifecycle.hand_over()
         log.info("stopped")
         await self._release()
 
@@ -428,9 +433,9 @@ class Node:
         if self._disk is not None:
             await self._disk.stop()
             self._disk = None
-        if self.serving is not None:
-            await self.serving.stop()
-            self.serving = None
+        if self.lifecycle is not None:
+            await self.lifecycle.stop()
+            self.lifecycle = None
         if self.host is not None:
             await self.host.close()
             self.host = None

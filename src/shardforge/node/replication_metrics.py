@@ -20,11 +20,11 @@ Figures: TypeAlias = tuple[tuple[str, str], dict[str, float]]
 """The database and the name of a slot or a subscription, and its values."""
 
 
-def replication_metrics(term: Incarnation | None) -> dict[str, Labelled]:
+def replication_metrics(incarnation: Incarnation | None) -> dict[str, Labelled]:
     """All of them, by name."""
     metrics = {}
     for kind, read in (("slot", _slots), ("subscription", _subscriptions)):
-        found = list(read(term.instance)) if term is not None and term.store.controls else []
+        found = list(read(incarnation.instance)) if incarnation is not None and incarnation.store.controls else []
         for name in _NAMES[kind]:
             samples: dict[tuple[str, ...], float] = {labels: one[name] for labels, one in found if name in one}
             metrics[name] = Labelled(("database", kind), samples)

@@ -82,7 +82,7 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
     """The members and their addresses, as the controller has them. The version grows within a meta shard's term."""
 
     version: int
-    serving: NodeId
+    controller: NodeId
     nodes: list[tuple[NodeId, str]]
     observers: list[NodeId] = []
     """The nodes that never vote."""

@@ -46,14 +46,14 @@ def _kept(settings: Mapping[str, str], name: str) -> str | None:
 
 async def follower_of(sessions: Sessions, user: str, database: str, given: Mapping[str, str]) -> Instance | None:
     """The instance for a session of follower reads; None: the session reads strongly."""
-    following = sessions.following
-    if following is None or not following.follows:
+    stale_reads = sessions.stale_reads
+    if stale_reads is None or not stale_reads.follows:
         return None
     cluster = sessions.config.replication.consistency_level
-    level = level_for(given, following.defaults(user, database), cluster)
+    level = level_for(given, stale_reads.defaults(user, database), cluster)
     if level == "strong":
         return None
-    instance = await following.ready(level)
+    instance = await stale_reads.ready(level)
     if instance is None:
         return None
     role = instance.catalog.role_named(user)

@@ -2,7 +2,7 @@
 
 A protocol asks here on which instance a client's session runs (`serving`), begins the session (`log_in`), and names the
 client that it belongs to (`clients`), so that others can cancel its statement or end it. When the node ceases to serve,
-`end_term` ends every session that ran on it.
+`end_incarnation` ends every session that ran on it.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class Sessions:
         """Whether this node is about to stop, and wants no new clients."""
         self.instance: Instance | None = None
         """The instance that sessions run on; None while this node does not serve."""
-        self.following: FollowerSessions | None = None
+        self.stale_reads: FollowerSessions | None = None
         self.refusal: Callable[[], str] = lambda: ""
         """Says why this node will not serve soon, if it knows that."""
         self.cancel_elsewhere: Callable[[int, bytes], None] = lambda process_id, secret: None
@@ -157,7 +157,7 @@ class Sessions:
     @property
     def instances(self) -> list[Instance]:
         """The instances that sessions run on: the one that serves, and those of stale reads."""
-        stale = () if self.following is None else (self.following.instance, self.following.standby)
+        stale = () if self.stale_reads is None else (self.stale_reads.instance, self.stale_reads.standby)
         return [one for one in (self.instance, *stale) if one is not None]
 
     async def serving(self) -> Instance:
@@ -171,7 +171,7 @@ class Sessions:
             reason = self.refusal()
             if reason:
                 raise ConsensusError(reason, hint="Connect to another node.")
-            standby = self.following.standby if self.following is not None and self.following.cut_off else None
+            standby = self.stale_reads.standby if self.stale_reads is not None and self.stale_reads.cut_off else None
             instance = self.instance if self.serves else standby
             if instance is not None:
                 return instance
@@ -287,7 +287,7 @@ class Sessions:
 
     # ---- ending ----------------------------------------------------------------------------------
 
-    async def end_term(self, reason: TransactionError) -> None:
+    async def end_incarnation(self, reason: TransactionError) -> None:
         """End every session of the instance that served, telling its client why."""
         instance, self.instance = self.instance, None
         if instance is not None:

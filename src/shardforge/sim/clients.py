@@ -186,7 +186,7 @@ class Client:
         return await self._outcome(asyncio.create_task(run()), seconds)
 
     async def ask(self, work: Callable[[Instance], Coroutine[Any, Any, T]], seconds: float = TIMEOUT_SECONDS) -> T:
-        """The result of `work` on a serving node. Raises its errors, and NetworkError when no answer comes."""
+        """The result of `work` on a node that serves. Raises its errors, and NetworkError when no answer comes."""
         node = await self._find(False, seconds)
         if node is None or node.instance is None:
             raise NetworkError("no node serves", "08001")
@@ -211,11 +211,11 @@ class Client:
         """Run `work` in a session on some node that answers it as a follower; "refused" where the node cannot."""
         node = self.random.choice(self._nodes)
         await asyncio.sleep(self._world.delay())
-        serving = node.serving
-        if serving is None or self._world.paused(node.id):
+        lifecycle = node.lifecycle
+        if lifecycle is None or self._world.paused(node.id):
             return Answer("refused")
-        instance = (await self._outcome(node.sessions.begin(serving.following.ready(level), None), seconds)).value
-        if instance is None or node.serving is not serving or instance is not serving.following.instance:
+        instance = (await self._outcome(node.sessions.begin(lifecycle.stale_reads.ready(level), None), seconds)).value
+        if instance is None or node.lifecycle is not lifecycle or instance is not lifecycle.stale_reads.instance:
             return Answer("refused")
 
         async def read(session: Session) -> T:

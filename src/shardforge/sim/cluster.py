@@ -22,7 +22,7 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
 from shardforge.node.keyring import Keyring
-from shardforge.node.term import TermRunner
+from shardforge.node.lifecycle import Lifecycle
 from shardforge.server.sessions import Sessions
 from shardforge.shard.descriptor import ShardDescriptor, initial_shards
 from shardforge.shard.files import MemoryFiles, Shelf
@@ -126,7 +126,7 @@ class SimNode:
         """
         self.id = NodeId(number)
         self.host: Host | None = None
-        self.serving: TermRunner | None = None
+        self.lifecycle: Lifecycle | None = None
         self.failures: list[str] = []
         """Replicas that stopped, and why."""
         self.key = ClusterKey()
@@ -179,20 +179,20 @@ class SimNode:
     @property
     def standby(self) -> Instance | None:
         """The instance that reads the past, while this node reaches no majority."""
-        return None if self.serving is None else self.serving.following.standby
+        return None if self.lifecycle is None else self.lifecycle.stale_reads.standby
 
     @property
     def services(self) -> ShardServices:
         """The leaders and the way to all shards, of a node that runs."""
-        assert self.serving is not None, "running"
-        return self.serving.services
+        assert self.lifecycle is not None, "running"
+        return self.lifecycle.services
 
     @property
     def store(self) -> Store:
         """The store of a node that has joined."""
-        term = None if self.serving is None else self.serving.term
-        assert term is not None, "joined"
-        return term.store
+        incarnation = None if self.lifecycle is None else self.lifecycle.incarnation
+        assert incarnation is not None, "joined"
+        return incarnation.store
 
     @property
     def locks_lost(self) -> int:
@@ -202,7 +202,7 @@ class SimNode:
     @property
     def controller(self) -> ClusterController | None:
         """The cluster's controller, while this node leads the meta shard."""
-        return None if self.serving is None else self.serving.controller
+        return None if self.lifecycle is None else self.lifecycle.controller
 
     @property
     def version(self) -> VersionState:
@@ -272,7 +272,7 @@ class SimNode:
         live, address = self.sessions.connected.live, self._everyone[self.id]
         version = self._kept_version
         self._peering = self.agent(services, None, network, blocking, self.clock, lambda: address, live, version)
-        self.serving = TermRunner(
+        self.lifecycle = Lifecycle(
             live,
             services,
             self._peering,
@@ -287,9 +287,9 @@ class SimNode:
             Keyring(self.key, self._peering.calls, self._keep_key, lambda: f"node {self.id} at {self._starts}"),
             self.clock.wall_us(),
         )
-        self.sessions.connected.following = self.serving.following
+        self.sessions.connected.stale_reads = self.lifecycle.stale_reads
         host.start()
-        self.serving.start()
+        self.lifecycle.start()
 
     def _open(self, shard: ShardDescriptor) -> MemoryFiles:
         if self.host is not None:  # a replica that is new here: what an earlier one left was deleted
@@ -312,17 +312,17 @@ class SimNode:
 
     async def crash(self) -> None:
         """Lose everything that was not durable."""
-        host, serving = self.host, self.serving
+        host, lifecycle = self.host, self.lifecycle
         assert host is not None, "running"
-        assert serving is not None, "running"
+        assert lifecycle is not None, "running"
         assert self._network is not None, "running"
         self._network.close()
         self._world.resume(self.id)  # a process that stands still can be killed
         sessions = self.sessions.kill()
         host.kill()
         self._locks_lost_before, self._kept_version = self.locks_lost, self.version
-        self.host = self.serving = None
-        dying = asyncio.create_task(_clear_up(serving, sessions))
+        self.host = self.lifecycle = None
+        dying = asyncio.create_task(_clear_up(lifecycle, sessions))
         self._dying.add(dying)
         dying.add_done_callback(self._dying.discard)
         for shard, (made, forked) in self._forked.items():  # also one that had no replica yet
@@ -342,8 +342,8 @@ class SimNode:
             await asyncio.wait(self._dying)
 
 
-async def _clear_up(serving: TermRunner, sessions: asyncio.Future[Any]) -> None:
-    await asyncio.gather(serving.stop(), sessions)
+async def _clear_up(lifecycle: Lifecycle, sessions: asyncio.Future[Any]) -> None:
+    await asyncio.gather(lifecycle.stop(), sessions)
 
 
 async def end_all(nodes: Sequence[SimNode]) -> None:

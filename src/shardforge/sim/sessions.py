@@ -42,15 +42,15 @@ class SimSessions:
         return task
 
     def serve(self, instance: Instance) -> None:
-        """Let the sessions of a term begin."""
+        """Let the sessions of an incarnation begin."""
         self.connected.serve(instance)
 
     def refuse_by(self, refusal: Callable[[], str]) -> None:
         """Refuse new connections whenever `refusal` gives a reason."""
         self.connected.refuse_by(refusal)
 
-    async def end_term(self, reason: TransactionError) -> None:
-        """End the sessions of the term."""
+    async def end_incarnation(self, reason: TransactionError) -> None:
+        """End the sessions of the incarnation."""
         instance, self.connected.instance = self.connected.instance, None
         if instance is not None:
             await self.end_sessions(instance, reason)

@@ -125,8 +125,8 @@ def three() -> Iterator[tuple[Cluster, dict[int, Client]]]:
 
 def test_any_node_takes_any_call(three: tuple[Cluster, dict[int, Client]]) -> None:
     running, clients = three
-    serving = running.serving
-    others = [n for n in running.nodes if n != serving]
+    controller = running.serving
+    others = [n for n in running.nodes if n != controller]
     clients[others[0]].execute("CREATE TABLE t (id int PRIMARY KEY, v text)")
     done = clients[others[1]].transaction([("INSERT INTO t VALUES ($1, $2)", [1, "x"]), "TABLE t"])
     assert done.results[1].rows == [(1, "x")]
@@ -134,7 +134,7 @@ def test_any_node_takes_any_call(three: tuple[Cluster, dict[int, Client]]) -> No
     assert sum(len(row[0]) for row in large.rows) == 20_000_000
     for node, client in clients.items():
         assert client.execute("SELECT * FROM t").rows == [(1, "x")]
-        assert client.status()["serving_node"] == serving
+        assert client.status()["serving_node"] == controller
         assert "shardforge_build_info" in client.metrics()
         with pytest.raises(DatabaseError) as caught:
             client.execute("INSERT INTO t VALUES (1, 'again')")
@@ -144,11 +144,11 @@ def test_any_node_takes_any_call(three: tuple[Cluster, dict[int, Client]]) -> No
 
 def test_a_call_given_up_far_away_is_rolled_back(three: tuple[Cluster, dict[int, Client]]) -> None:
     running, clients = three
-    serving = running.serving
-    client = clients[next(n for n in running.nodes if n != serving)]
+    controller = running.serving
+    client = clients[next(n for n in running.nodes if n != controller)]
     client.execute("CREATE TABLE t (id int PRIMARY KEY, n int)")
     client.execute("INSERT INTO t VALUES (1, 0)")
-    with psycopg.connect(running.node_dsn(serving)) as connection:
+    with psycopg.connect(running.node_dsn(controller)) as connection:
         connection.execute("UPDATE t SET n = 1")
         with pytest.raises(DatabaseError) as caught:
             client.execute("UPDATE t SET n = 2", timeout=0.3)
@@ -163,16 +163,16 @@ def test_clients_outlive_their_controller(three: tuple[Cluster, dict[int, Client
     clients[1].execute("CREATE TABLE t (id int PRIMARY KEY)")
     everywhere = connect(",".join(running.node_address(n) for n in running.nodes))
     for round_, end in enumerate((running.kill, running.stop)):
-        serving = running.serving
+        controller = running.serving
         for node, client in clients.items():
             again(lambda n=node, c=client, r=round_: c.execute("INSERT INTO t VALUES ($1)", [10 * r + n]))  # type: ignore[misc]
-        end(serving)
+        end(controller)
         assert again(lambda: everywhere.execute("SELECT 1")).rows == [(1,)]
         survivor = clients[running.nodes[0]]
         assert again(lambda c=survivor: c.execute("SELECT count(*) FROM t")).rows == [  # type: ignore[misc]
             (3 * (round_ + 1),)
         ]
-        running.restart(serving)
+        running.restart(controller)
     everywhere.close()
 
 
@@ -204,14 +204,14 @@ def test_real_nodes_and_one_that_leaves(tmp_path: Path) -> None:
     made = ClusterProcesses(tmp_path)
     try:
         made.grow(3)
-        serving = made.serving()
-        number = next(n for n in made.nodes if n != serving)
+        controller = made.controller()
+        number = next(n for n in made.nodes if n != controller)
         with connect(address(made.nodes[number])) as client:
             client.execute("CREATE TABLE t (id int PRIMARY KEY)")
             assert client.execute("INSERT INTO t VALUES (1)").tag == "INSERT 0 1"
             with pytest.raises(DatabaseError, match="there is no node 9"):
                 client.leave(9)
-            made.leave(serving).ended()
+            made.leave(controller).ended()
             assert again(lambda: client.execute("SELECT * FROM t")).rows == [(1,)]
     finally:
         made.kill()

@@ -64,8 +64,8 @@ async def remembered(node: Node) -> None:
     assert node.host is not None
     since_us = node.clock.monotonic_ns() // 1000
     async with asyncio.timeout(REMEMBER_SECONDS_MAX):
-        while node.serving.following.closed.asked_us <= since_us:
-            await node.serving.following.ready("eventual")
+        while node.lifecycle.stale_reads.closed.asked_us <= since_us:
+            await node.lifecycle.stale_reads.ready("eventual")
             await asyncio.sleep(0.01)
 
 

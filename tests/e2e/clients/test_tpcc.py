@@ -71,9 +71,9 @@ async def _load(connect: Connect) -> int:
 @pytest.mark.parametrize("isolation", slow_after(1, ["read_committed", "serializable"]))
 def test_killing_the_controller_leaves_all_twelve_conditions(loaded: Loaded, isolation: str) -> None:
     def kill() -> None:
-        serving = loaded.cluster.nodes[loaded.cluster.serving()]
-        serving.kill()
-        serving.start()
+        controller = loaded.cluster.nodes[loaded.cluster.controller()]
+        controller.kill()
+        controller.start()
 
     _check(loaded, kill, isolation)
 
@@ -81,9 +81,9 @@ def test_killing_the_controller_leaves_all_twelve_conditions(loaded: Loaded, iso
 def test_cutting_the_controller_off_leaves_all_twelve_conditions(loaded: Loaded) -> None:
     def cut() -> None:
         cluster, network = loaded.cluster, loaded.network
-        serving = cluster.serving()
-        network.cut_off(serving, set(cluster.nodes) - {serving})
-        read_only(cluster.nodes[serving]).close()
+        controller = cluster.controller()
+        network.cut_off(controller, set(cluster.nodes) - {controller})
+        read_only(cluster.nodes[controller]).close()
         network.heal()
 
     _check(loaded, cut, "read_committed")

@@ -146,7 +146,7 @@ def test_clients_of_other_nodes_get_no_error_when_the_controller_is_lost(cluster
         connection.execute("DROP TABLE IF EXISTS book, author")
         connection.execute("CREATE TABLE author (id serial PRIMARY KEY, books int)")
         connection.execute("CREATE TABLE book (id serial PRIMARY KEY, author int REFERENCES author DEFERRABLE)")
-    leading = cluster.nodes[cluster.serving()]
+    leading = cluster.nodes[cluster.controller()]
     others = [node for node in cluster.nodes.values() if node is not leading]
     with psycopg.connect(others[0].dsn) as one, psycopg.connect(others[1].dsn) as other:
         authors = [
@@ -178,7 +178,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(own: ClusterProce
         assert all(shard["voters"] == [1, 2, 3, 4, 5] for shard in status["shards"])
         cluster.verify()  # under load
         for count in (4, 3, 2, 1):
-            cluster.leave(cluster.serving() if count % 2 else max(cluster.nodes))
+            cluster.leave(cluster.controller() if count % 2 else max(cluster.nodes))
             clients.knows(cluster.dsn)
             clients.go_on()
             assert len(cluster.settle()["nodes"]) == count
@@ -229,7 +229,7 @@ def test_a_node_that_was_given_up_stops_when_it_comes_back(own: ClusterProcesses
     cluster = own
     cluster.settings |= STEADY  # a new controller would count the silence from the start
     cluster.grow(3)
-    lost = cluster.serving() % 3 + 1
+    lost = cluster.controller() % 3 + 1
     cluster.nodes[lost].kill()
     other = next(node for node in cluster.nodes.values() if node.process is not None)
     cluster.until(lambda found: max(node["silent_seconds"] for node in found["nodes"]) > 2.5)

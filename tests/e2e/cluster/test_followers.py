@@ -49,8 +49,8 @@ def exists(connection: Connection, table: str) -> bool:
 
 
 def test_a_follower_reads_and_refuses_to_write(cluster: ClusterProcesses) -> None:
-    serving = cluster.serving()
-    with cluster.connect() as writer, follower(other_than(cluster, serving)) as reader:
+    controller = cluster.controller()
+    with cluster.connect() as writer, follower(other_than(cluster, controller)) as reader:
         writer.execute("CREATE TABLE t (a int PRIMARY KEY, b text)")
         writer.execute("INSERT INTO t SELECT g, 'b' || g FROM generate_series(1, 100) g")
         until(lambda: exists(reader, "t"))
@@ -80,7 +80,7 @@ def test_a_follower_reads_and_refuses_to_write(cluster: ClusterProcesses) -> Non
             writer.execute("INSERT INTO t VALUES (%s, 'new')", (number,))
             until(lambda n=number: reader.execute("SELECT 1 FROM t WHERE a = %s", (n,)).fetchone())
         # One transaction, one state; a cancel request finds the session where it is.
-        with psycopg.connect(other_than(cluster, serving).dsn, options=BOUNDED) as repeated:
+        with psycopg.connect(other_than(cluster, controller).dsn, options=BOUNDED) as repeated:
             repeated.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
             before = repeated.execute("SELECT count(*) FROM t").fetchone()
             writer.execute("DELETE FROM t")
@@ -91,22 +91,22 @@ def test_a_follower_reads_and_refuses_to_write(cluster: ClusterProcesses) -> Non
 
 
 def test_drivers_find_followers_and_the_controller(cluster: ClusterProcesses) -> None:
-    serving = cluster.serving()
+    controller = cluster.controller()
     every = cluster.dsn.replace("read-write", "{}")
     with psycopg.connect(every.format("standby"), options=BOUNDED) as found:
-        assert found.info.port != cluster.nodes[serving].port
+        assert found.info.port != cluster.nodes[controller].port
     with psycopg.connect(every.format("read-write"), options=BOUNDED) as found:
-        assert found.info.port == cluster.nodes[serving].port
+        assert found.info.port == cluster.nodes[controller].port
         found.execute("CREATE TABLE written (a int)")
-    with psycopg.connect(other_than(cluster, serving).dsn) as strong:
+    with psycopg.connect(other_than(cluster, controller).dsn) as strong:
         assert strong.info.parameter_status("in_hot_standby") == "off"
         strong.execute("CREATE TABLE written_too (a int)")
     says_that_it_writes = BOUNDED + " -c default_transaction_read_only=off"
-    with psycopg.connect(other_than(cluster, serving).dsn, options=says_that_it_writes) as writes:
+    with psycopg.connect(other_than(cluster, controller).dsn, options=says_that_it_writes) as writes:
         assert writes.info.parameter_status("in_hot_standby") == "off"
 
     async def with_asyncpg() -> None:
-        node = other_than(cluster, serving)
+        node = other_than(cluster, controller)
         for level in ("bounded", "eventual"):
             connection = await asyncpg.connect(
                 host=node.host,
@@ -130,7 +130,7 @@ def test_drivers_find_followers_and_the_controller(cluster: ClusterProcesses) ->
 
 
 def test_a_role_that_reads_only_is_answered_by_followers(cluster: ClusterProcesses) -> None:
-    node = other_than(cluster, cluster.serving())
+    node = other_than(cluster, cluster.controller())
     with cluster.connect() as writer:
         writer.execute("CREATE ROLE reports LOGIN")
         writer.execute("ALTER ROLE reports SET shardforge.consistency_level = 'eventual'")
@@ -148,7 +148,7 @@ def test_a_role_that_reads_only_is_answered_by_followers(cluster: ClusterProcess
 
 def test_a_follower_tells_how_far_it_is_behind(cluster: ClusterProcesses) -> None:
     behind = "SELECT extract(epoch FROM now() - pg_last_xact_replay_timestamp())"
-    server = other_than(cluster, cluster.serving())
+    server = other_than(cluster, cluster.controller())
     with follower(server) as connection:
         [seconds] = connection.execute(behind).fetchone() or [None]
         assert seconds is not None
@@ -158,7 +158,7 @@ def test_a_follower_tells_how_far_it_is_behind(cluster: ClusterProcesses) -> Non
 
 
 def test_calls_are_answered_by_followers(cluster: ClusterProcesses) -> None:
-    node = other_than(cluster, cluster.serving())
+    node = other_than(cluster, cluster.controller())
     bounded = {"shardforge.consistency_level": "bounded"}
     with shardforge.client.connect(f"{node.host}:{node.port}") as client:
         client.execute("CREATE TABLE called (a int PRIMARY KEY)")
@@ -171,8 +171,8 @@ def test_calls_are_answered_by_followers(cluster: ClusterProcesses) -> None:
 
 def test_ddl_beside_followers(cluster: ClusterProcesses) -> None:
     """A table that is replaced, truncated and altered, each time in one transaction, always has its five rows."""
-    serving = cluster.serving()
-    with cluster.connect() as writer, follower(other_than(cluster, serving)) as reader:
+    controller = cluster.controller()
+    with cluster.connect() as writer, follower(other_than(cluster, controller)) as reader:
         writer.execute("CREATE TABLE five (a int PRIMARY KEY)")
         writer.execute("INSERT INTO five SELECT generate_series(1, 5)")
         until(lambda: exists(reader, "five"))
@@ -211,8 +211,8 @@ def fetched(connection: Connection) -> int | str | None:
 
 
 def test_a_follower_knows_enums_as_of_what_it_reads(cluster: ClusterProcesses) -> None:
-    serving = cluster.serving()
-    with cluster.connect() as writer, follower(other_than(cluster, serving)) as reader:
+    controller = cluster.controller()
+    with cluster.connect() as writer, follower(other_than(cluster, controller)) as reader:
         writer.execute("CREATE TYPE mood AS ENUM ('sad', 'happy')")
         writer.execute("CREATE TABLE moods (m mood PRIMARY KEY)")
         writer.execute("INSERT INTO moods VALUES ('happy'), ('sad')")
@@ -229,8 +229,8 @@ def test_a_follower_knows_enums_as_of_what_it_reads(cluster: ClusterProcesses) -
 
 
 def test_followers_go_on_when_the_controller_dies(cluster: ClusterProcesses) -> None:
-    serving = cluster.serving()
-    rest = [n for i, n in cluster.nodes.items() if i != serving]
+    controller = cluster.controller()
+    rest = [n for i, n in cluster.nodes.items() if i != controller]
     with cluster.connect() as writer:
         writer.execute("CREATE TABLE kept (a int PRIMARY KEY)")
         writer.execute("INSERT INTO kept SELECT generate_series(1, 10)")
@@ -238,9 +238,9 @@ def test_followers_go_on_when_the_controller_dies(cluster: ClusterProcesses) -> 
     for reader in readers:
         until(lambda r=reader: exists(r, "kept"))
         until(lambda r=reader: r.execute("SELECT count(*) FROM kept").fetchone() == (10,))
-    cluster.nodes[serving].kill()
+    cluster.nodes[controller].kill()
     end = time.monotonic() + 3
-    while time.monotonic() < end or cluster.status()["serving_node"] in (None, serving):
+    while time.monotonic() < end or cluster.status()["serving_node"] in (None, controller):
         assert time.monotonic() < end + SECONDS_MAX, "no other node becomes the controller"
         for reader in readers:
             assert reader.execute("SELECT count(*) FROM kept").fetchone() == (10,)
@@ -257,5 +257,5 @@ def test_followers_go_on_when_the_controller_dies(cluster: ClusterProcesses) -> 
     for reader in readers:
         until(lambda r=reader: r.execute("SELECT count(*) FROM kept").fetchone() == (11,))
         reader.close()
-    cluster.nodes[serving].start()
+    cluster.nodes[controller].start()
     cluster.settle()

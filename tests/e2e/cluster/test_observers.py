@@ -123,8 +123,8 @@ def test_voters_decide_alone(cluster: ClusterProcesses) -> None:
         connection.execute("DELETE FROM t WHERE id > 1")
     cluster.until(learns_everything)
     cluster.until(lambda _: read_as_follower(observer) == [(1,)])  # it has heard that the change is complete
-    serving = cluster.serving()
-    gone = [cluster.nodes[n] for n in (1, 2, 3) if n != serving]
+    controller = cluster.controller()
+    gone = [cluster.nodes[n] for n in (1, 2, 3) if n != controller]
     for node in gone:
         node.kill()
     cluster.until(lambda status: status["read_only"])

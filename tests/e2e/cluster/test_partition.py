@@ -54,7 +54,7 @@ def has_rows_in_its_past(server: ServerProcess) -> bool:
 
 def give_each_past_rows(cluster: ClusterProcesses) -> None:
     """The controller reads strongly, so its past cannot be asked. After a restart it has none from before the rows."""
-    controller = cluster.nodes[cluster.serving()]
+    controller = cluster.nodes[cluster.controller()]
     for node in cluster.nodes.values():
         until(partial(has_rows_in_its_past, node))
     assert controller.stop() == 0
@@ -80,8 +80,8 @@ def test_a_minority_reads_only_and_comes_back_by_itself(cluster: ClusterProcesse
         give_each_past_rows(cluster)
         for led in (True, False):  # the controller is cut off, and then another
             clients.go_on()
-            serving = cluster.serving()
-            cut = serving if led else serving % 3 + 1
+            controller_node = cluster.controller()
+            cut = controller_node if led else controller_node % 3 + 1
             network.cut_off(cut, {1, 2, 3} - {cut})
             clients.go_on()
             check_minority(cluster.nodes[cut], "kept")

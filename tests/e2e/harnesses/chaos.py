@@ -52,22 +52,22 @@ class Chaos:
         self.disturbed: set[int] = set()
         """The nodes that the present round has touched."""
         self.kinds: dict[str, Callable[[], None]] = {
-            "kill the controller": lambda: self._kill([self._cluster.serving()]),
+            "kill the controller": lambda: self._kill([self._cluster.controller()]),
             "kill any node": lambda: self._kill([self._any()]),
             "kill two nodes": lambda: self._kill(self._random.sample(self._all, 2)),
             "kill all nodes": lambda: self._kill(self._all),
-            "pause the controller": lambda: self._hold([self._cluster.serving()]),
+            "pause the controller": lambda: self._hold([self._cluster.controller()]),
             "pause any node": lambda: self._hold([self._any()]),
             "pause two nodes": lambda: self._hold(self._random.sample(self._all, 2)),
-            "cut the controller off": lambda: self._cut(self._cluster.serving()),
+            "cut the controller off": lambda: self._cut(self._cluster.controller()),
             "cut any node off": lambda: self._cut(self._any()),
             "cut all nodes off": self._cut_all,
-            "restart the controller": lambda: self._restart(self._cluster.serving()),
+            "restart the controller": lambda: self._restart(self._cluster.controller()),
             "restart any node": lambda: self._restart(self._any()),
-            "replace the controller": lambda: self._replace(self._cluster.serving()),
+            "replace the controller": lambda: self._replace(self._cluster.controller()),
             "replace any node": lambda: self._replace(self._any()),
             "split a shard": lambda: self._split([]),
-            "split a shard and kill the controller": lambda: self._split([self._cluster.serving()]),
+            "split a shard and kill the controller": lambda: self._split([self._cluster.controller()]),
             "split a shard and kill any node": lambda: self._split([self._any()]),
             "split a shard and kill all nodes": lambda: self._split(self._all),
         }

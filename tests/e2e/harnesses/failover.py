@@ -25,12 +25,12 @@ def run(cluster: ClusterProcesses, *, kills: int, writers: int, report: bool = F
     with load(cluster, writers=writers) as clients:
         for kill in range(1, kills + 1):
             clients.go_on()
-            serving = cluster.nodes[cluster.serving()]
+            controller = cluster.nodes[cluster.controller()]
             moment = time.monotonic()
-            serving.kill()
+            controller.kill()
             dead = time.monotonic()
             pauses.append(dead - moment + clients.first_after(dead))
-            serving.start()
+            controller.start()
             if report:
                 print(
                     f"kill {kill}: {pauses[-1]:.2f} s, median {statistics.median(pauses):.2f} s, "

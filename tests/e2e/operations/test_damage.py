@@ -132,10 +132,10 @@ def shard_of_data(cluster: ClusterProcesses) -> tuple[int, int]:
 def test_a_reader_finds_damage_where_the_shard_is_led_and_gets_its_rows(cluster: ClusterProcesses) -> None:
     shard, leader = shard_of_data(cluster)
     data = cluster.nodes[leader].data
-    serving, before = cluster.serving(), put_aside(data)
+    controller, before = cluster.controller(), put_aside(data)
     with (
-        writers(cluster, serving),
-        psycopg.connect(cluster.nodes[serving].dsn, autocommit=True) as connection,
+        writers(cluster, controller),
+        psycopg.connect(cluster.nodes[controller].dsn, autocommit=True) as connection,
     ):
 
         def read() -> None:
@@ -151,7 +151,7 @@ def test_writes_go_on_when_a_compaction_finds_damage_where_the_shard_is_led(clus
     shard, leader = shard_of_data(cluster)
     data = cluster.nodes[leader].data
     before = put_aside(data)
-    with writers(cluster, cluster.serving(), read=False):
+    with writers(cluster, cluster.controller(), read=False):
         damage_data(cluster, data, shard)
         cluster.until(lambda _: put_aside(data) > before)
         cluster.settle()
@@ -160,33 +160,33 @@ def test_writes_go_on_when_a_compaction_finds_damage_where_the_shard_is_led(clus
 
 @pytest.mark.parametrize("files", ["data/*.sst", "data/MANIFEST-*", "wal"])
 def test_the_controller_repairs_the_catalog_and_goes_on_leading(cluster: ClusterProcesses, files: str) -> None:
-    serving = cluster.serving()
-    other = next(number for number in cluster.nodes if number != serving)
-    folder = cluster.nodes[serving].data / "shards/shard_000"
+    controller = cluster.controller()
+    other = next(number for number in cluster.nodes if number != controller)
+    folder = cluster.nodes[controller].data / "shards/shard_000"
 
     def repaired(status: dict[str, Any]) -> int:
-        return len(status["nodes"][serving - 1]["repaired"])
+        return len(status["nodes"][controller - 1]["repaired"])
 
     before = repaired(cluster.status())
-    with writers(cluster, serving), writers(cluster, other):
+    with writers(cluster, controller), writers(cluster, other):
         if files == "wal":
             flip_log(folder / files, 0.5)
         elif files.endswith(".sst"):
-            damage_data(cluster, cluster.nodes[serving].data, 0)
+            damage_data(cluster, cluster.nodes[controller].data, 0)
         else:
             for path in folder.glob(files):
                 flip(path)
         cluster.until(lambda status: repaired(status) > before)
-        assert cluster.serving() == serving
+        assert cluster.controller() == controller
         assert cluster.verify()["complete"]
 
 
 def test_damage_that_nobody_asks_for_is_found_in_the_background(cluster: ClusterProcesses) -> None:
     shard, leader = shard_of_data(cluster)
-    follower = next(number for number in cluster.nodes if number not in (leader, cluster.serving()))
+    follower = next(number for number in cluster.nodes if number not in (leader, cluster.controller()))
     data = cluster.nodes[follower].data
     before = put_aside(data)
-    with writers(cluster, cluster.serving()):
+    with writers(cluster, cluster.controller()):
         damage_data(cluster, data, shard)
         cluster.until(lambda _: put_aside(data) > before)
         cluster.settle()
@@ -194,10 +194,10 @@ def test_damage_that_nobody_asks_for_is_found_in_the_background(cluster: Cluster
 
 
 def test_a_start_finds_damage_in_files_of_every_kind(cluster: ClusterProcesses) -> None:
-    serving = cluster.serving()
-    victim = next(number for number in cluster.nodes if number != serving)
+    controller = cluster.controller()
+    victim = next(number for number in cluster.nodes if number != controller)
     node = cluster.nodes[victim]
-    with writers(cluster, serving):
+    with writers(cluster, controller):
         node.kill()
         folders = sorted(node.data.glob("shards/shard_*"), key=lambda path: len(list(path.glob("data/*.sst"))))
         *_, logged, cut_off, marked, described, manifest, filled = folders

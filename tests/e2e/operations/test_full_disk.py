@@ -160,7 +160,7 @@ def test_a_cluster_goes_on_when_the_disk_of_its_controller_is_full(tmp_path: Pat
     with small_disk(tmp_path / "n1") as disk:
         try:
             cluster.grow(3)
-            assert cluster.serving() == 1
+            assert cluster.controller() == 1
             with cluster.connect() as connection:
                 connection.execute("CREATE TABLE kept (id int PRIMARY KEY, v text)")
             over = threading.Event()

@@ -72,7 +72,7 @@ def test_nothing_is_lost_and_only_clients_of_the_restarting_node_reconnect(rollo
     cluster, clients = rollout.cluster, rollout.clients
     with clients.at_work():
         clients.all_advance()
-        controller = cluster.serving()
+        controller = cluster.controller()
         first, last = sorted(cluster.nodes.keys() - {controller})
         rollout.install(first, NEW)
         with cluster.nodes[first].connect() as connection:
@@ -81,7 +81,7 @@ def test_nothing_is_lost_and_only_clients_of_the_restarting_node_reconnect(rollo
         rollout.install(first, OLD, ServerProcess.kill)
         rollout.install(last, NEW)
         rollout.install(first, NEW)
-        back = cluster.serving()  # what a new controller has stored must be readable too
+        back = cluster.controller()  # what a new controller has stored must be readable too
         rollout.install(back, OLD)
         rollout.install(back, NEW)
         assert cluster.status()["cluster_version"] == OLDEST.label

@@ -111,8 +111,8 @@ def test_psql_prints_what_it_is_told(server: ServerProcess) -> None:
 
 def test_listeners_of_a_cluster_are_told_at_every_node() -> None:
     with cluster(nodes=3) as made:
-        serving = made.serving
-        others = [node for node in made.nodes if node != serving]
+        controller = made.serving
+        others = [node for node in made.nodes if node != controller]
         listeners = [psycopg.connect(made.node_dsn(node), autocommit=True) for node in made.nodes]
         for listener in listeners:
             listener.execute("LISTEN news")
@@ -125,7 +125,7 @@ def test_listeners_of_a_cluster_are_told_at_every_node() -> None:
             for listener in listeners:
                 assert told(listener, 1) == [(pid, "news", "a row")]
                 assert listener.execute("SELECT count(*) FROM t").fetchone() == (1,)
-        made.kill(serving)
+        made.kill(controller)
         # Its sessions are gone with it: a listener connects again, and listens again.
         for listener in listeners:
             with pytest.raises(psycopg.OperationalError):

@@ -40,10 +40,10 @@ async def test_the_founder_of_a_cluster_notes_where_it_stands():
 
 @given_by(on_three)
 async def test_a_node_that_stands_on_another_node_now_gets_its_record_changed(three: Three):
-    serving = await three.serving()
-    await until(lambda: serving.controller is not None)
-    other = three.nodes[serving.id % 3 + 1]
+    controller_node = await three.controller()
+    await until(lambda: controller_node.controller is not None)
+    other = three.nodes[controller_node.id % 3 + 1]
     other.peering.locality = "zone=b"
-    controller = serving.controller
+    controller = controller_node.controller
     assert controller is not None
     await until(lambda: any(m.id == other.id and m.locality == "zone=b" for m in controller.members))

@@ -26,8 +26,8 @@ async def told(three: Three, asked: int, about: int) -> str:
 
 @given_by(on_three)
 async def test_the_rows_say_who_belongs(three: Three):
-    serving = await three.serving()
-    await until(lambda: serving.controller is not None)
+    controller = await three.controller()
+    await until(lambda: controller.controller is not None)
     await until(lambda: all(n.peering and n.peering.controller_node() for n in three.nodes.values()))
     for asked in (1, 2, 3):
         said = [await told(three, asked, about) for about in (1, 2, 3, 4)]
@@ -42,7 +42,7 @@ async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, *, monke
     # A healthy node is heard once a round: with rounds as long as the silence, it would count as silent too.
     monkeypatch.setattr("shardforge.node.controller.loop.ROUND_SECONDS", 0.05)
 
-    lost = three.nodes[(await three.serving()).id % 3 + 1]
+    lost = three.nodes[(await three.controller()).id % 3 + 1]
     ends = {n: asyncio.ensure_future(node.dismissed()) for n, node in three.nodes.items()}
     three.fabric.isolate(lost.id)
 
@@ -73,30 +73,30 @@ async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, *, monke
 
 @given_by(on_three)
 async def test_without_a_leader_nobody_is_told_anything(three: Three):
-    serving = await three.serving()
+    controller = await three.controller()
     for number in three.nodes:
-        if number != serving.id:
+        if number != controller.id:
             three.fabric.isolate(NodeId(number))
     three.fabric.cut -= {(NodeId(1), NodeId(2)), (NodeId(2), NodeId(3)), (NodeId(3), NodeId(1))}
-    await until(lambda: serving.controller is None)
+    await until(lambda: controller.controller is None)
     with pytest.raises(DatabaseError):
-        await told(three, serving.id, 2)
+        await told(three, controller.id, 2)
 
 
 @given_by(on_three)
 async def test_the_late_question_of_one_that_served_changes_nobody_s_mind(three: Three):
     """A leader that stood still asks once more before it notices that another one leads."""
 
-    serving = await three.serving()
-    await until(lambda: serving.controller is not None)
+    controller = await three.controller()
+    await until(lambda: controller.controller is not None)
     nodes = list(three.nodes.values())
-    await until(lambda: all(n.peering and n.peering.book.serving == serving.id for n in nodes))
-    before = nodes[serving.id % 3]
-    assert serving.peering is not None
-    book = serving.peering.book
+    await until(lambda: all(n.peering and n.peering.book.controller == controller.id for n in nodes))
+    before = nodes[controller.id % 3]
+    assert controller.peering is not None
+    book = controller.peering.book
     late = AddressBook(book.version + 10**9, before.id, book.nodes, term=book.term - 1)
     body = pack(Poll(late.age, late))
     for node in nodes:
         if node is not before:
             await three.fabric.nodes[before.id].call(node.id, REPORT.name, body, 5)
-    assert all(n.peering and n.peering.book.serving == serving.id for n in nodes)
+    assert all(n.peering and n.peering.book.controller == controller.id for n in nodes)

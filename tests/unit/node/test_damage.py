@@ -37,7 +37,7 @@ def spoil(node: Node) -> None:
 
 @given_by(on_calm_three)
 async def test_transactions_wait_for_damaged_data_and_go_on(three: Three):
-    node = await three.serving()
+    node = await three.controller()
     session = session_of(node)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b int)")
     await run(session, "INSERT INTO t SELECT g, 1 FROM generate_series(1, 100) g")

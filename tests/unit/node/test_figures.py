@@ -24,11 +24,11 @@ def parsed(node: Node) -> dict[str, float]:
 
 @given_by(on_three)
 async def test_every_node_tells_of_the_cluster(three: Three):
-    serving = await three.serving()
-    await until(lambda: serving.controller is not None)
+    controller_node = await three.controller()
+    await until(lambda: controller_node.controller is not None)
     await until(lambda: all(not node.metrics()["read_only"] for node in three.nodes.values()))
-    await until(lambda: not serving.metrics()["under_replicated_shards"])
-    await run(session_of(serving), "CREATE TABLE t (id int PRIMARY KEY)")
+    await until(lambda: not controller_node.metrics()["under_replicated_shards"])
+    await run(session_of(controller_node), "CREATE TABLE t (id int PRIMARY KEY)")
     for node in three.nodes.values():
         await until(lambda node=node: all(replica.lead for replica in node.host.replicas))
         await until(lambda node=node: not node.metrics()["unavailable_shards"])
@@ -59,16 +59,16 @@ def lags(node: Node) -> dict[tuple[str, ...], float]:
 
 @given_by(on_three)
 async def test_elections_are_counted_where_they_are_won_and_where_they_are_heard_of(three: Three):
-    serving = await three.serving()
-    won = serving.metrics()["elections_won_total"]
+    controller_node = await three.controller()
+    won = controller_node.metrics()["elections_won_total"]
     assert won >= 1
     await until(lambda: sum(n.metrics()["elections_won_total"] for n in three.nodes.values()) >= len(SHARDS))
-    assert serving.metrics()["elections_started_total"] >= won
-    other = next(n for n in three.nodes.values() if n is not serving)
-    third = next(n for n in three.nodes.values() if n not in (serving, other))
+    assert controller_node.metrics()["elections_started_total"] >= won
+    other = next(n for n in three.nodes.values() if n is not controller_node)
+    third = next(n for n in three.nodes.values() if n not in (controller_node, other))
     before = {n.id: n.metrics()["leader_changes_total"] for n in three.nodes.values()}
     won = other.metrics()["elections_won_total"]
-    serving.host.meta.hand_over(other.id)
+    controller_node.host.meta.hand_over(other.id)
     await until(lambda: other.controller is not None)
     assert other.metrics()["elections_won_total"] > won
     await until(lambda: third.metrics()["leader_changes_total"] > before[third.id])
@@ -76,9 +76,9 @@ async def test_elections_are_counted_where_they_are_won_and_where_they_are_heard
 
 @given_by(on_three)
 async def test_without_a_majority_a_node_reads_only(three: Three):
-    serving = await three.serving()
-    await until(lambda: serving.controller is not None)
-    cut = next(n for n in three.nodes.values() if n is not serving)
+    controller_node = await three.controller()
+    await until(lambda: controller_node.controller is not None)
+    cut = next(n for n in three.nodes.values() if n is not controller_node)
     await until(lambda: not cut.metrics()["read_only"])
     three.fabric.isolate(cut.id)
     await until(lambda: cut.metrics()["read_only"])
@@ -88,7 +88,7 @@ async def test_without_a_majority_a_node_reads_only(three: Three):
     assert status["read_only"]
     for name in ("under_replicated_shards", "unavailable_shards"):
         assert status[name] == figures[name] == len(SHARDS)
-    assert not serving.metrics()["read_only"]
+    assert not controller_node.metrics()["read_only"]
     three.fabric.cut.clear()
     await until(lambda: not cut.metrics()["read_only"])
 
@@ -96,7 +96,7 @@ async def test_without_a_majority_a_node_reads_only(three: Three):
 @given_by(on_three)
 async def test_metrics_and_status_name_a_cut_link(three: Three, *, monkeypatch):
     monkeypatch.setattr("shardforge.node.link_watch.ROUND_SECONDS", 0.05)
-    await three.serving()
+    await three.controller()
     three.fabric.cut.add((NodeId(2), NodeId(3)))
     await until(lambda: three.nodes[2].metrics()["link_cut"].samples == {("2", "1"): 0, ("2", "3"): 1})
     await until(lambda: all(node.peering.link_watch.verdict.excluded for node in three.nodes.values()))
@@ -108,16 +108,16 @@ async def test_metrics_and_status_name_a_cut_link(three: Three, *, monkeypatch):
 
 @given_by(on_three)
 async def test_a_snapshot_is_counted_at_both_ends(three: Three):
-    serving = await three.serving()
-    await until(lambda: serving.controller is not None)
-    controller, other = serving.controller, serving.id % 3 + 1
+    controller_node = await three.controller()
+    await until(lambda: controller_node.controller is not None)
+    controller, other = controller_node.controller, controller_node.id % 3 + 1
     assert controller is not None
-    assert serving.host is not None
+    assert controller_node.host is not None
     taker = three.nodes[other]
     assert taker.host is not None
-    shard = serving.host.replicas[1]
+    shard = controller_node.host.replicas[1]
     at_first = (
-        serving.metrics()["snapshots_sent_total"],
+        controller_node.metrics()["snapshots_sent_total"],
         taker.metrics()["snapshots_received_total"],
     )
     assert at_first == (0, 0)
@@ -125,8 +125,8 @@ async def test_a_snapshot_is_counted_at_both_ends(three: Three):
     piece, last = await shard.snapshot_piece(pin, b"", NodeId(2))
     assert last, "it is small"
     staged = taker.host.replicas[1].files.stage()
-    await taker.host._with.fetch.pull(NodeId(serving.id), shard.id, pin, staged)
-    sent, received = serving.metrics(), taker.metrics()
+    await taker.host._with.fetch.pull(NodeId(controller_node.id), shard.id, pin, staged)
+    sent, received = controller_node.metrics(), taker.metrics()
     assert sent["snapshots_sent_total"] == received["snapshots_received_total"] == 1
     assert sent["snapshot_bytes_sent_total"] == len(piece)
     assert received["snapshot_bytes_received_total"] == len(piece)

@@ -45,7 +45,7 @@ async def assert_refused(node: Node, moment: str, cursor: int, sqlstate: str) ->
 
 async def successor(three: Three, lost: Node) -> Node:
     three.fabric.isolate(lost.id)
-    node = await three.serving(other_than=lost.id)
+    node = await three.controller(other_than=lost.id)
     three.fabric.cut.clear()
     return node
 
@@ -62,7 +62,7 @@ async def test_they_outlive_a_restart(tmp_path: Path) -> None:
 
 @given_by(on_three)
 async def test_they_outlive_the_controller(three: Three) -> None:
-    first = await three.serving()
+    first = await three.controller()
     moment, cursor = await history(first)
     second = await successor(three, first)
     await run(session_of(second), "UPDATE t SET v = 12")
@@ -72,7 +72,7 @@ async def test_they_outlive_the_controller(three: Three) -> None:
 
 @given_by(on_three)
 async def test_what_an_earlier_controller_collected_is_not_guessed(three: Three) -> None:
-    first = await three.serving()
+    first = await three.controller()
     moment, cursor = await history(first)
     collectors = [node.services.leaders.garbage for node in three.nodes.values()]
     for garbage in collectors:
@@ -84,7 +84,7 @@ async def test_what_an_earlier_controller_collected_is_not_guessed(three: Three)
 
 @given_by(on_three)
 async def test_a_definition_that_an_earlier_controller_changed_is_not_read_back(three: Three) -> None:
-    first = await three.serving()
+    first = await three.controller()
     moment, cursor = await history(first)
     await run(session_of(first), "ALTER TABLE t ADD w int")
     await assert_refused(await successor(three, first), moment, cursor, "0A000")

@@ -38,12 +38,12 @@ class Four(Three):
 
     async def settled(self) -> tuple[Node, ClusterController]:
         """The controller's node, once every shard has three voters. From then on only the test moves anything."""
-        serving = await self.serving()
-        await until(lambda: serving.controller is not None and _at_rest(serving.controller))
-        controller = serving.controller
+        controller_node = await self.controller()
+        await until(lambda: controller_node.controller is not None and _at_rest(controller_node.controller))
+        controller = controller_node.controller
         assert controller is not None
         controller._settings = controller._settings._replace(balancing=False)
-        return serving, controller
+        return controller_node, controller
 
 
 def _at_rest(controller: ClusterController) -> bool:
@@ -83,7 +83,7 @@ def voters(controller: ClusterController, shard: int) -> set[int]:
 
 
 def homes(controller: ClusterController, shard: int) -> tuple[NodeId, NodeId]:
-    """A node that votes in the shard, the serving one if it does, and one that does not."""
+    """A node that votes in the shard, the controller_node one if it does, and one that does not."""
     there = voters(controller, shard)
     leader = controller.sight_of(ShardId(shard)).leader
     source = leader if leader in there else min(there)
@@ -92,16 +92,16 @@ def homes(controller: ClusterController, shard: int) -> tuple[NodeId, NodeId]:
 
 @given_by(on_four)
 async def test_a_replica_moves_with_its_data_and_is_not_moved_back(four: Four) -> None:
-    serving, controller = await four.settled()
-    session = session_of(serving)
+    controller_node, controller = await four.settled()
+    session = session_of(controller_node)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
     await run(session, "INSERT INTO t SELECT g, repeat('x', 100) FROM generate_series(1, 500) g")
     source, target = homes(controller, 1)
-    other = next(node for node in four.nodes.values() if node is not serving)
+    other = next(node for node in four.nodes.values() if node is not controller_node)
     await other.operations.move(ShardId(1), source, target)  # of any node
     await until(lambda: voters(controller, 1) == {1, 2, 3, 4} - {source})
     assert ShardId(1) in controller.history.resting()
-    session = session_of(await four.serving())
+    session = session_of(await four.controller())
     assert await run(session, "SELECT count(*), max(a) FROM t") == [(500, 500)]
     await run(session, "INSERT INTO t SELECT g, 'y' FROM generate_series(501, 600) g")
     assert await run(session, "SELECT count(*) FROM t") == [(600,)]
@@ -109,24 +109,24 @@ async def test_a_replica_moves_with_its_data_and_is_not_moved_back(four: Four) -
 
 @given_by(on_four, kind=Two)
 async def test_sessions_go_on_while_the_only_replica_of_a_shard_moves(two: Four) -> None:
-    serving, controller = await two.settled()
-    session = session_of(serving)
+    controller_node, controller = await two.settled()
+    session = session_of(controller_node)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY)")
     await run(session, "INSERT INTO t SELECT generate_series(1, 500)")
-    held = next(shard for shard in SHARDS if voters(controller, shard) == {serving.id})
-    other = NodeId(3 - serving.id)
-    await serving.operations.move(ShardId(held), serving.id, other)
+    held = next(shard for shard in SHARDS if voters(controller, shard) == {controller_node.id})
+    other = NodeId(3 - controller_node.id)
+    await controller_node.operations.move(ShardId(held), controller_node.id, other)
     assert voters(controller, held) == {other}
     await run(session, "INSERT INTO t SELECT generate_series(501, 600)")
     assert await run(session, "SELECT count(*) FROM t") == [(600,)]
-    assert serving.controller is controller, "it served all the time"
+    assert controller_node.controller is controller, "it served all the time"
 
 
 @given_by(on_four)
 async def test_what_cannot_be_moved_is_refused(four: Four) -> None:
-    serving, controller = await four.settled()
+    controller_node, controller = await four.settled()
     source, target = homes(controller, 1)
-    operations = serving.operations
+    operations = controller_node.operations
 
     async def refused(shard: int, source: int, target: int) -> str:
         with pytest.raises(DatabaseError) as caught:
@@ -138,7 +138,7 @@ async def test_what_cannot_be_moved_is_refused(four: Four) -> None:
     assert await refused(1, target, source) == "42704"
     assert await refused(1, source, next(iter(voters(controller, 1) - {source}))) == "42710"
     spare = ({1, 2, 3, 4} - voters(controller, 0)).pop()
-    assert await refused(0, serving.id, spare) == "55000"
+    assert await refused(0, controller_node.id, spare) == "55000"
     moving = asyncio.create_task(operations.move(ShardId(1), source, target))
     await asyncio.sleep(0)
     assert await refused(1, source, target) == "55006"
@@ -147,14 +147,14 @@ async def test_what_cannot_be_moved_is_refused(four: Four) -> None:
 
 @given_by(on_four)
 async def test_a_move_that_ends_otherwise_is_said_to_have(four: Four, *, monkeypatch: pytest.MonkeyPatch) -> None:
-    serving, controller = await four.settled()
+    controller_node, controller = await four.settled()
     shard = ShardId(1)
     _, target = homes(controller, 1)
-    source = NodeId(next(iter(voters(controller, 1) - {serving.id})))
+    source = NodeId(next(iter(voters(controller, 1) - {controller_node.id})))
     begin = controller.history.begin
     monkeypatch.setattr(controller.history, "begin", lambda moves, _: begin(moves, -1_000.0))
     with pytest.raises(DatabaseError) as caught:
-        await serving.operations.move(shard, source, target)  # it has begun long ago
+        await controller_node.operations.move(shard, source, target)  # it has begun long ago
     assert caught.value.sqlstate == "55000"
 
 
@@ -170,8 +170,8 @@ def spread(controller: ClusterController) -> dict[int, int]:
 
 @given_by(on_four)
 async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None:
-    serving, controller = await four.settled()
-    session = session_of(serving)
+    controller_node, controller = await four.settled()
+    session = session_of(controller_node)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
     rows = "SELECT g, repeat('x', 100) FROM generate_series(1, 500) g"
     await run(session, f"INSERT INTO t {rows}")
@@ -180,9 +180,9 @@ async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None
     if counts[emptiest] != 1:
         source, target = (emptiest, second) if counts[emptiest] else (fullest, emptiest)
         shard = next(s for s in SHARDS if {source, target} & voters(controller, s) == {source})
-        await serving.operations.move(ShardId(shard), NodeId(source), NodeId(target))
+        await controller_node.operations.move(ShardId(shard), NodeId(source), NodeId(target))
     await until(lambda: [*spread(controller).values()] == [1, 2, 3, 3])
-    other = next(node for node in four.nodes.values() if node is not serving)
+    other = next(node for node in four.nodes.values() if node is not controller_node)
     with pytest.raises(DatabaseError) as caught:
         await other.operations.scatter("shardforge", "public", "nothing")
     assert caught.value.sqlstate == "42P01"
@@ -190,7 +190,7 @@ async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None
     assert moves == 1
     await until(lambda: not controller.history.under_way)
     await until(lambda: [*spread(controller).values()] == [2, 2, 2, 3])
-    assert await run(session_of(await four.serving()), "SELECT count(*) FROM t") == [(500,)]
+    assert await run(session_of(await four.controller()), "SELECT count(*) FROM t") == [(500,)]
     assert (await other.operations.scatter("shardforge", "public", "t"))[0] == 0, "even already"
 
 
@@ -235,12 +235,12 @@ async def test_a_supervisor_that_ends_on_a_mistake_is_logged_and_begins_again(
     async def broken() -> None:
         raise RuntimeError("a mistake")
 
-    serving, controller = await four.settled()
+    controller_node, controller = await four.settled()
     monkeypatch.setattr(controller, "_round", broken)
     controller.wake()
-    await until(lambda: serving.controller not in (None, controller))
+    await until(lambda: controller_node.controller not in (None, controller))
     assert "the cluster's controller ended" in caplog.text
-    again = serving.controller
+    again = controller_node.controller
     assert again is not None
     await until(lambda: len(again.view().ready) == len(four.nodes))
 
@@ -249,7 +249,7 @@ async def test_a_supervisor_that_ends_on_a_mistake_is_logged_and_begins_again(
 async def test_a_supervisor_that_fails_while_it_is_ended_does_not_begin_again(
     four: Four, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    serving, controller = await four.settled()
+    controller_node, controller = await four.settled()
     reached = asyncio.Event()
 
     async def failing() -> None:
@@ -263,4 +263,4 @@ async def test_a_supervisor_that_fails_while_it_is_ended_does_not_begin_again(
     controller.wake()
     await reached.wait()
     async with asyncio.timeout(10):
-        await serving.stop()
+        await controller_node.stop()

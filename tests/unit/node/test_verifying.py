@@ -44,7 +44,7 @@ def replica_of(three: Three, node: int, shard: int) -> Replica:
 
 @given_by(on_three)
 async def test_replicas_are_equal_at_one_entry_under_load(three: Three):
-    session = session_of(await three.serving())
+    session = session_of(await three.controller())
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
     over = asyncio.Event()
 
@@ -70,8 +70,8 @@ async def test_replicas_are_equal_at_one_entry_under_load(three: Three):
 @pytest.mark.parametrize(("node", "damage"), [(1, "changed"), (2, "changed"), (2, "removed"), (3, "added")])
 @given_by(on_three)
 async def test_a_damaged_replica_is_found(three: Three, *, node: int, damage: str):
-    serving = await three.serving()
-    session = session_of(serving)
+    controller_node = await three.controller()
+    session = session_of(controller_node)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
     await run(session, "INSERT INTO t SELECT g, repeat('x', 20) FROM generate_series(1, 200) g")
     await until(lambda: not any(one.metrics()["commit_marks"] for one in three.nodes.values()))  # intents are no rows
@@ -96,8 +96,8 @@ async def test_a_damaged_replica_is_found(three: Three, *, node: int, damage: st
 
 @given_by(on_three)
 async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(three: Three):
-    serving = await three.serving()
-    controller, other = serving.controller, NodeId(serving.id % 3 + 1)
+    controller_node = await three.controller()
+    controller, other = controller_node.controller, NodeId(controller_node.id % 3 + 1)
     assert controller is not None
 
     def handed_over() -> bool:
@@ -116,24 +116,24 @@ async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(thr
 
 @given_by(on_three)
 async def test_what_cannot_be_compared_is_told(three: Three):
-    serving = await three.serving()
-    await until(lambda: serving.controller is not None and serving.controller.map.whole)
-    lost = serving.id % 3 + 1
+    controller_node = await three.controller()
+    await until(lambda: controller_node.controller is not None and controller_node.controller.map.whole)
+    lost = controller_node.id % 3 + 1
     three.fabric.isolate(NodeId(lost))
-    network = three.fabric.nodes[NodeId((serving.id + 1) % 3 + 1)]
-    answer = await network.call(serving.id, VERIFY.name, pack(0), 20)
+    network = three.fabric.nodes[NodeId((controller_node.id + 1) % 3 + 1)]
+    answer = await network.call(controller_node.id, VERIFY.name, pack(0), 20)
     found = unpack(answer, dict[str, Any])
     assert (found["equal"], found["complete"]) == (True, False)
     assert "cannot be reached" in found["replicas"][lost - 1]["error"]
     with pytest.raises(DatabaseError, match="no shard 99"):
-        await network.call(serving.id, VERIFY.name, pack(99), 20)
+        await network.call(controller_node.id, VERIFY.name, pack(99), 20)
 
 
 @given_by(on_three)
 async def test_a_state_is_kept_only_at_an_entry_to_come_and_taken_once(three: Three):
-    serving = await three.serving()
-    replica = replica_of(three, serving.id, 1)
-    here, past = serving.id, Watch(ShardId(1), replica.applied)
+    controller_node = await three.controller()
+    replica = replica_of(three, controller_node.id, 1)
+    here, past = controller_node.id, Watch(ShardId(1), replica.applied)
     with pytest.raises(DatabaseError, match="applied already"):
         await ask(three, here, WATCH, past)
     first, second = Watch(ShardId(1), past.index + 20), Watch(ShardId(1), past.index + 21)  # beyond background work
@@ -153,8 +153,8 @@ async def test_a_state_is_kept_only_at_an_entry_to_come_and_taken_once(three: Th
 async def test_an_entry_that_does_not_come_is_told(three: Three, *, monkeypatch):
     monkeypatch.setattr("shardforge.node.controller.consistency_check.ARRIVE_SECONDS", 0.05)
 
-    serving = await three.serving()
-    far = Watch(ShardId(1), replica_of(three, serving.id, 1).applied + 1000)
-    await ask(three, serving.id, WATCH, far)
+    controller_node = await three.controller()
+    far = Watch(ShardId(1), replica_of(three, controller_node.id, 1).applied + 1000)
+    await ask(three, controller_node.id, WATCH, far)
     with pytest.raises(ConsensusError, match="has not applied"):
-        await ask(three, serving.id, TAKE, far)
+        await ask(three, controller_node.id, TAKE, far)

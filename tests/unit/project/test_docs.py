@@ -16,7 +16,7 @@ from shardforge.cli.main import app
 from shardforge.cluster import links
 from shardforge.config import Config, entries, load
 from shardforge.config.sections import SYSTEM
-from shardforge.node import term
+from shardforge.node import lifecycle
 from shardforge.shard import client
 from shardforge.shard.leader import reclaim
 from shardforge.shard.oracle import authority
@@ -267,8 +267,12 @@ def test_every_extension_is_in_the_table() -> None:
 QUOTED = [
     ("clusters.md", "| {:g} s, and up to two more", authority.DEAD_SECONDS),
     ("clusters.md", "logins wait. | {:g} s |", authority.LEASE_SECONDS),
-    ("clusters.md", "every shard. | {:g} s |", authority.LEASE_SECONDS + term.STANDBY_LOOKS * term.LOOK_SECONDS),
-    ("clusters.md", "57P01. | {:g} s,", authority.LEASE_SECONDS + term.CUT_OFF_LOOKS * term.LOOK_SECONDS),
+    (
+        "clusters.md",
+        "every shard. | {:g} s |",
+        authority.LEASE_SECONDS + lifecycle.STANDBY_LOOKS * lifecycle.LOOK_SECONDS,
+    ),
+    ("clusters.md", "57P01. | {:g} s,", authority.LEASE_SECONDS + lifecycle.CUT_OFF_LOOKS * lifecycle.LOOK_SECONDS),
     ("clusters.md", "40001. | {:g} s |", reclaim.ANSWER_SECONDS),
     ("clusters.md", "57P03. | {:g} s |", client.UNREACHABLE_SECONDS),
     ("clusters.md", "link has worked for {:g} s", links.PROBATION_ROUNDS * links.ROUND_SECONDS),

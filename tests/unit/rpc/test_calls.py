@@ -11,10 +11,12 @@ ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 WHO, SERVER = Method("who", str, str), Method("server", str, str)
 
 
-def three_nodes(serving):
-    """The calls of three nodes. `serving`: by node, who serves as far as it knows. Each answers with its id."""
+def three_nodes(controller):
+    """The calls of three nodes. `controller`: by node, the controller as far as it knows. Each answers with its id."""
     fabric = Fabric()
-    nodes = {node: Calls(node, fabric.network(node), lambda node=node: serving.get(node)) for node in (ONE, TWO, THREE)}
+    nodes = {
+        node: Calls(node, fabric.network(node), lambda node=node: controller.get(node)) for node in (ONE, TWO, THREE)
+    }
 
     def answer(node):
         async def handler(text):
@@ -35,12 +37,12 @@ async def test_a_node_answers_its_own_calls_without_the_network():
     assert await nodes[TWO].to(THREE, WHO, "I am ") == "I am 3"
 
 
-async def test_the_leading_node_answers_whoever_is_asked():
-    _, nodes = three_nodes({ONE: TWO, TWO: THREE, THREE: THREE})  # node 1 has not heard yet that node 3 serves now
+async def test_the_controller_answers_whoever_is_asked():
+    _, nodes = three_nodes({ONE: TWO, TWO: THREE, THREE: THREE})  # node 1 has not heard yet that it is node 3
     assert [await nodes[node].to_controller(SERVER, "") for node in nodes] == ["3", "3", "3"]
 
 
-async def test_without_a_leading_node_the_caller_is_told_to_try_again():
+async def test_without_a_controller_the_caller_is_told_to_try_again():
     _, nodes = three_nodes({})
     with pytest.raises(ConsensusError) as raised:
         await nodes[ONE].to_controller(SERVER, "")

@@ -91,33 +91,33 @@ def followed(test: Callable[[Session, Session, Node, Node], Awaitable[None]]) ->
     """Run a test with a session on the controller and one on a follower, and the two nodes."""
 
     async def body(three: Three) -> None:
-        serving = await three.serving()
-        node = next(node for node in three.nodes.values() if node is not serving)
-        writer = session_of(serving)
+        controller = await three.controller()
+        node = next(node for node in three.nodes.values() if node is not controller)
+        writer = session_of(controller)
         await run(writer, "CREATE TABLE t (a int PRIMARY KEY, b int)")
         await run(writer, "INSERT INTO t SELECT g, 0 FROM generate_series(1, 50) g")
-        await caught_up(following_of(node), "bounded")
-        instance = await following_of(node).ready("bounded")
+        await caught_up(stale_reads_of(node), "bounded")
+        instance = await stale_reads_of(node).ready("bounded")
         assert instance is not None
         reader = Session(instance, user="shardforge", database="shardforge")
         await run(reader, "SET shardforge.consistency_level = 'bounded'")
-        await test(writer, reader, serving, node)
+        await test(writer, reader, controller, node)
         await reader.close()
 
     on_three(body)
 
 
-def following_of(node: Node) -> StaleReads:
-    assert node.serving is not None
-    return node.serving.following
+def stale_reads_of(node: Node) -> StaleReads:
+    assert node.lifecycle is not None
+    return node.lifecycle.stale_reads
 
 
-async def caught_up(following: StaleReads, level: str) -> None:
+async def caught_up(stale_reads: StaleReads, level: str) -> None:
     """Return when what was committed until now can be read."""
-    asked_us = following._clock.monotonic_ns() // 1000
+    asked_us = stale_reads._clock.monotonic_ns() // 1000
     async with asyncio.timeout(10):
-        while following.closed.asked_us <= asked_us:
-            await following.ready(level)
+        while stale_reads.closed.asked_us <= asked_us:
+            await stale_reads.ready(level)
             await asyncio.sleep(0.005)
 
 
@@ -136,7 +136,7 @@ async def test_statements_move_on_and_transactions_stay(writer: Session, reader:
     assert await run(reader, total) == [(50, 0)]
     await run(writer, "UPDATE t SET b = 1")
     await run(writer, "ALTER TABLE t ADD COLUMN c int DEFAULT 5")
-    await caught_up(following_of(node), "bounded")
+    await caught_up(stale_reads_of(node), "bounded")
     assert await run(reader, total) == [(50, 0)]
     assert await run(reader, "SELECT * FROM t WHERE a = 1") == [(1, 0)], "the schema of then"
     await run(reader, "COMMIT")
@@ -145,7 +145,7 @@ async def test_statements_move_on_and_transactions_stay(writer: Session, reader:
     await run(reader, "BEGIN")
     assert await run(reader, total) == [(50, 50)]
     await run(writer, "UPDATE t SET b = 2")
-    await caught_up(following_of(node), "bounded")
+    await caught_up(stale_reads_of(node), "bounded")
     assert await run(reader, total) == [(50, 100)], "READ COMMITTED"
     await run(reader, "COMMIT")
 
@@ -158,7 +158,7 @@ async def test_a_cursor_keeps_the_state_and_the_schema_that_it_began_with(
     await run(reader, "DECLARE c CURSOR FOR SELECT * FROM t")
     await run(writer, "UPDATE t SET b = 1")
     await run(writer, "ALTER TABLE t ADD COLUMN c int DEFAULT 5")
-    await caught_up(following_of(node), "bounded")
+    await caught_up(stale_reads_of(node), "bounded")
     assert await run(reader, "SELECT sum(b) FROM t") == [(0,)]
     assert await run(reader, "SELECT * FROM t WHERE a = 3") == [(3, 0)]
     rows = await run(reader, "FETCH ALL FROM c")
@@ -180,7 +180,7 @@ def test_what_was_removed_is_refused_and_never_missed(monkeypatch: pytest.Monkey
         assert await refused(reader, "SELECT count(*) FROM t") == "72000"
         assert await refused(reader, "SELECT 1") == "25P02"
         await run(reader, "ROLLBACK")
-        await caught_up(following_of(node), "bounded")
+        await caught_up(stale_reads_of(node), "bounded")
         assert await refused(reader, "SELECT count(*) FROM t") == "42P01"
 
     followed(test)
@@ -190,16 +190,16 @@ def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.Monk
     monkeypatch.setattr("shardforge.txn.stale.store.WAIT_SECONDS", 0.05)
 
     async def test(_writer: Session, reader: Session, _: Node, node: Node) -> None:
-        following = following_of(node)
+        stale_reads = stale_reads_of(node)
         assert await run(reader, "SELECT b FROM t WHERE a = 1") == [(0,)]
         silent = asyncio.Event()
 
         async def ask_nothing() -> None:
             silent.set()
 
-        monkeypatch.setattr(following, "_ask", ask_nothing)
+        monkeypatch.setattr(stale_reads, "_ask", ask_nothing)
         await silent.wait()  # the answer to a question that was under way would make the data fresh again
-        closed = following.closed
+        closed = stale_reads.closed
         await until(lambda: reader.instance.follower.ready(None) and not closed.waiting)
         closed.asked_us -= reader.instance.config.replication.max_staleness_ms * 1000
         for sql in (
@@ -208,23 +208,23 @@ def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.Monk
             "EXPLAIN ANALYZE TABLE t",
         ):
             assert await refused(reader, sql) == "57P03"
-        assert await following.ready("bounded") is None, "others read strongly"
+        assert await stale_reads.ready("bounded") is None, "others read strongly"
         await run(reader, "SET shardforge.consistency_level = 'eventual'")
         assert await run(reader, "SELECT count(*) FROM t") == [(50,)]
         assert await run(reader, "SELECT b FROM t WHERE a = 1") == [(0,)]
-        assert await following.ready("eventual") is reader.instance
+        assert await stale_reads.ready("eventual") is reader.instance
 
     followed(test)
 
 
 @given_by(followed)
 async def test_sessions_go_on_when_their_node_becomes_the_controller(
-    _writer: Session, reader: Session, serving: Node, node: Node
+    _writer: Session, reader: Session, controller: Node, node: Node
 ):
-    serving.host.meta.hand_over(node.id)
+    controller.host.meta.hand_over(node.id)
     await until(lambda: node.controller)
     await run(session_of(node), "INSERT INTO t VALUES (100, 0)")
-    await caught_up(following_of(node), "bounded")
+    await caught_up(stale_reads_of(node), "bounded")
     assert await run(reader, "SELECT count(*) FROM t") == [(51,)]
     assert await refused(reader, "INSERT INTO t VALUES (101, 0)") == "25006"
 
@@ -232,19 +232,19 @@ async def test_sessions_go_on_when_their_node_becomes_the_controller(
 def test_a_catalog_is_read_again_when_a_deletion_may_have_been_collected():
     """A dropped table's descriptor and its tombstone may both be gone: nothing tells that there was a change."""
 
-    async def test(writer: Session, reader: Session, serving: Node, node: Node) -> None:
+    async def test(writer: Session, reader: Session, controller: Node, node: Node) -> None:
         assert await run(reader, "SELECT count(*) FROM t") == [(50,)]
-        instance = following_of(node).instance
+        instance = stale_reads_of(node).instance
         assert instance is not None
         before = instance.catalog.current("shardforge")
-        host = serving.host
+        host = controller.host
         assert host is not None
         collected = asyncio.get_running_loop().create_future()
-        now = (await closed_now(serving.services)).timestamp
+        now = (await closed_now(controller.services)).timestamp
         host.meta.propose(Collect([], Timestamp(now + 1)), collected.set_result)
         await collected
         await run(writer, "INSERT INTO t VALUES (100, 0)")
-        await caught_up(following_of(node), "bounded")
+        await caught_up(stale_reads_of(node), "bounded")
         assert await run(reader, "SELECT count(*) FROM t") == [(51,)]
         assert instance.catalog.current("shardforge") is not before
 
@@ -268,7 +268,7 @@ async def test_a_follower_scans_as_a_leader_does(writer: Session, reader: Sessio
     await run(writer, "CREATE INDEX ON t (b)")
     await run(writer, "INSERT INTO t SELECT g, g % 7 FROM generate_series(51, 1500) g")
     await run(writer, "DELETE FROM t WHERE a BETWEEN 100 AND 700")
-    await caught_up(following_of(node), "bounded")
+    await caught_up(stale_reads_of(node), "bounded")
     for query in (
         "SELECT * FROM t ORDER BY a",
         "SELECT * FROM t WHERE a < 1000 ORDER BY a DESC LIMIT 320",

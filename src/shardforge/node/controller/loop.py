@@ -61,7 +61,7 @@ from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
 from shardforge.shard.replica import Replica
 from shardforge.storage.space import Pressure
-from shardforge.txn.shards.controller_term import ControllerTerm
+from shardforge.txn.shards.controller_rows import ControllerRows
 from shardforge.txn.store import Store
 from shardforge.versions import NEWEST, ClusterVersion
 
@@ -97,10 +97,10 @@ class ClusterController:
         settings: Settings,
         give_way: Callable[[NodeId], None],
     ) -> None:
-        host, term = store.host, ControllerTerm(store, clock)
+        host, stored = store.host, ControllerRows(store, clock)
         self._live = live
         self.history = History(settings.rest_seconds)
-        self.map = ShardMap(term, store.client, clock, leaders, self._leader_of)
+        self.map = ShardMap(stored, store.client, clock, leaders, self._leader_of)
         self.moves = ShardMoves(self, host.node, leaders)
         self.splitting = ShardSplitter(self, clock)
         self.merging = ShardMerger(self, clock)
@@ -111,7 +111,7 @@ class ClusterController:
         """The latest report of each other node."""
         self._host = host
         self._peering = peering
-        self._rows = MemberRows(term)
+        self._rows = MemberRows(stored)
         self._raiser = VersionRaiser(self._rows, self._publish, lambda: peering.book.age)
         self._authority = store.services.authority
         self._clock = clock
@@ -132,7 +132,7 @@ class ClusterController:
         self._repairs_told: dict[NodeId, list[str]] = {}
         self.events: deque[dict[str, object]] = deque(maxlen=EVENTS_MAX)
         """The cluster's recent events, oldest first."""
-        self._term = term.number
+        self._term = stored.term
         self._changing = asyncio.Lock()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
         self._changed = asyncio.Event()

@@ -32,7 +32,7 @@ from shardforge.shard.descriptor import ShardDescriptor, Span, tiles
 from shardforge.shard.weights import size_of
 from shardforge.storage.engine import Pair
 from shardforge.txn.shards import shardmap
-from shardforge.txn.shards.controller_term import ControllerTerm
+from shardforge.txn.shards.controller_rows import ControllerRows
 from shardforge.txn.shards.shardmap import NOBODY, ShardRow, row_of
 
 MERGED_BYTES_MAX = 8 << 20
@@ -52,14 +52,14 @@ class ShardMap:
 
     def __init__(
         self,
-        term: ControllerTerm,
+        stored: ControllerRows,
         client: ShardClient,
         clock: Clock,
         leaders: ShardLeaders,
         leader_of: Callable[[ShardId], NodeId | None],
     ) -> None:
         self.rows: dict[ShardId, ShardRow] = {}
-        self._term = term
+        self._stored = stored
         self._client = client
         self._clock = clock
         self._leaders = leaders
@@ -102,9 +102,9 @@ class ShardMap:
 
     async def load(self) -> None:
         """Read the rows."""
-        [rows] = await self._term.read(shardmap.SHARDS_START)
+        [rows] = await self._stored.read(shardmap.SHARDS_START)
         self.rows = {row.id: row for row in map(shardmap.decode_row, rows)}
-        [next_ids] = await self._term.read(NEXT_ID)
+        [next_ids] = await self._stored.read(NEXT_ID)
         self._next_id = max(map(int.from_bytes, next_ids), default=0)
         self._seed()
 
@@ -140,7 +140,7 @@ class ShardMap:
 
     async def _correct(self, shard: ShardId) -> None:
         """Either the row or the router is out of date, so the shard is asked."""
-        await self.write([row_of(await self._order(shard, BeginMerge(await self._term.attempt())))])
+        await self.write([row_of(await self._order(shard, BeginMerge(await self._stored.attempt())))])
         await self._client.locate()
 
     async def write(self, rows: Sequence[ShardRow], gone: Sequence[ShardId] = ()) -> None:
@@ -151,7 +151,7 @@ class ShardMap:
             values = {shardmap.shard_key(row.id): shardmap.encode_row(row) for row in new.values()}
             deleted = dict.fromkeys(map(shardmap.shard_key, gone))
             self.rows |= {row.id: row for row in new.values() if not row.settled}  # a failed commit may have counted
-            await self._term.write({NEXT_ID: self._next_id.to_bytes(8), **values, **deleted})
+            await self._stored.write({NEXT_ID: self._next_id.to_bytes(8), **values, **deleted})
             self.rows = {shard: row for shard, row in (self.rows | new).items() if shard not in gone}
 
     # ---- one piece of work for a shard at a time -------------------------------------------------
@@ -224,7 +224,7 @@ class ShardMap:
 
     async def _settle(self, row: ShardRow) -> bool:
         """Find out what became of an intention, and undo what there is of a failed one; whether it was carried out."""
-        attempt = await self._term.attempt()
+        attempt = await self._stored.attempt()
         after = await self._order(row.heir if row.merging else row.parent, BeginMerge(attempt))
         if shardmap.ended(row, after) if row.merging else shardmap.born(row, after):
             await self._conclude(row, after)
@@ -256,7 +256,7 @@ class ShardMap:
     async def _split(self, shard: ShardId, at: bytes, *, sticky: bool) -> ShardId:
         if not (self.rows or self.whole):  # the child needs an id that no shard has
             raise ConsensusError("not every shard is known yet", hint="Try again in a moment.")
-        attempt = await self._term.attempt()
+        attempt = await self._stored.attempt()
         before = await self._order(shard, BeginMerge(attempt))
         if not before.span.start < at < before.span.end:
             raise QueryError(f"the key is not inside shard {shard}", "22023")
@@ -282,7 +282,7 @@ class ShardMap:
         async for _ in self._pages(right, 0):
             continue  # a shard that is too large is refused before it is sealed
         # Leftovers are cleared under a number of their own, or a repeated call could clear a part of the copy.
-        clearing, attempt = await self._term.attempt(), await self._term.attempt()
+        clearing, attempt = await self._stored.attempt(), await self._stored.attempt()
         low, high = await self._order(left, BeginMerge(clearing)), await self._order(right, BeginMerge(attempt))
         if low.span.end != high.span.start:
             raise ConsensusError(f"shard {left} was split or merged meanwhile", hint="Try again.")
@@ -294,7 +294,7 @@ class ShardMap:
         try:
             merge = await self._copy(left, right, attempt)
         except DatabaseError:  # no Merge was sent, so the right shard need not wait until the left one answers
-            await self._unseal(right.id, await self._term.attempt())
+            await self._unseal(right.id, await self._stored.attempt())
             raise
         return await self._order(left.id, merge)
 

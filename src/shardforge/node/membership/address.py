@@ -100,10 +100,10 @@ class AddressAnnouncer:
         if known is not None and known != announced.address:
             # Until its new address is in the members' row, and so in everybody's book.
             self._network.set_address(announced.node, announced.address)
-        serving = self._peering.controller_node()
-        if serving is not None and serving != self._node and not announced.passed_on:
+        controller_node = self._peering.controller_node()
+        if controller_node is not None and controller_node != self._node and not announced.passed_on:
             passed = pack(replace(announced, passed_on=True))
-            return await self._network.call(serving, ANNOUNCE, passed, ANSWER_SECONDS)
+            return await self._network.call(controller_node, ANNOUNCE, passed, ANSWER_SECONDS)
         controller = self._controller()
         if controller is None:
             raise ConsensusError(f"node {self._node} does not serve at present")

@@ -15,7 +15,7 @@ from shardforge.cluster.members import (
 )
 from shardforge.encoding.keys import meta_key
 from shardforge.rpc.calls import pack, unpack
-from shardforge.txn.shards.controller_term import ControllerTerm
+from shardforge.txn.shards.controller_rows import ControllerRows
 from shardforge.versions import OLDEST, ClusterVersion
 
 VERSION_ROW: Final = meta_key("cluster", "version")
@@ -24,12 +24,12 @@ VERSION_ROW: Final = meta_key("cluster", "version")
 class MemberRows:
     """Where the members of a cluster are kept."""
 
-    def __init__(self, term: ControllerTerm) -> None:
-        self._term = term
+    def __init__(self, stored: ControllerRows) -> None:
+        self._stored = stored
 
     async def load(self) -> tuple[list[Member], ClusterVersion]:
         """All members, those that have left included, and the cluster's version."""
-        rows, versions = await self._term.read(MEMBERS_START, VERSION_ROW)
+        rows, versions = await self._stored.read(MEMBERS_START, VERSION_ROW)
         members = [decode_member(value) for value in rows]
         version = unpack(versions[0], ClusterVersion) if versions else OLDEST
         return [like_its_machine(member, members) for member in members], version
@@ -37,4 +37,4 @@ class MemberRows:
     async def put(self, members: Sequence[Member], version: ClusterVersion | None = None) -> None:
         """Write members, and a new version of the cluster, all or none. Raises TransactionError."""
         rows = {member_key(member.id): encode_member(member) for member in members}
-        await self._term.write(rows if version is None else rows | {VERSION_ROW: pack(version)})
+        await self._stored.write(rows if version is None else rows | {VERSION_ROW: pack(version)})

@@ -197,8 +197,8 @@ class Service:
 
     async def _follower(self, method: str, request: bytes, context: Context) -> Instance | None:
         """The instance that answers the call by follower reads, if it may and can."""
-        following = self._sessions.following
-        if following is None or not following.follows or method not in _STATEMENTS:
+        stale_reads = self._sessions.stale_reads
+        if stale_reads is None or not stale_reads.follows or method not in _STATEMENTS:
             return None
         message: Any = await read_large(_STATEMENTS[method], request)
         given = dict(message.settings)

@@ -137,9 +137,9 @@ async def test_a_statement_is_cancelled_through_any_node() -> None:
 
 async def test_a_follower_read_is_cancelled_through_any_node() -> None:
     async with pair(replicas=True) as both:
-        await until(lambda: both.other.serving.following.closed.waiting)
+        await until(lambda: both.other.lifecycle.stale_reads.closed.waiting)
         reader = await both.connect(server_settings={"shardforge.consistency_level": "eventual"})
-        instance, number = both.other.serving.following.instance, reader.get_server_pid()
+        instance, number = both.other.lifecycle.stale_reads.instance, reader.get_server_pid()
         sleeping = asyncio.ensure_future(reader.execute("SELECT pg_sleep(60)"))
         await until(lambda: "sleep" in instance.sessions[number].query)
         request = (16).to_bytes(4, "big") + CANCEL_REQUEST.to_bytes(4, "big") + number.to_bytes(4, "big")

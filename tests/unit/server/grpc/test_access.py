@@ -192,7 +192,7 @@ async def test_a_node_that_serves_no_more_says_so(node: Node, client: AsyncClien
         task = await blocked(client)
         await until(lambda: waiting(node))
         instance = node.sessions.instance
-        await node.sessions.end_term(TransactionError("another node leads", "57P01"))
+        await node.sessions.end_incarnation(TransactionError("another node leads", "57P01"))
         assert (await failure(task)).sqlstate == "57P01"
         assert (await failure(client.execute("SELECT 1"))).sqlstate == "57P03"
         assert (await client.status())["nodes"]

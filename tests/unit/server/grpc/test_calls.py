@@ -352,7 +352,7 @@ async def test_every_call_is_answered_when_a_node_ceases_to_serve(node: Node, cl
         tasks = [asyncio.create_task(client.execute("INSERT INTO t (n) VALUES (0)")) for _ in range(3)]
         for _ in range(moment * 2):
             await asyncio.sleep(0)
-        await sessions.end_term(TransactionError("another node leads", "57P01"))
+        await sessions.end_incarnation(TransactionError("another node leads", "57P01"))
         assert not sessions.clients
         done = await asyncio.gather(*tasks, return_exceptions=True)
         for one in done:

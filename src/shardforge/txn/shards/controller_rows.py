@@ -21,11 +21,11 @@ LEASE_SECONDS = 0.02
 """How often a leader without a lease looks whether it has one again, or has stepped down."""
 
 
-class ControllerTerm:
-    """One Raft term in which this node leads the meta shard. All methods raise DatabaseError."""
+class ControllerRows:
+    """The rows during one Raft term in which this node leads the meta shard. All methods raise DatabaseError."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
-        self.number = store.controls
+        self.term = store.controls
         self._store = store
         self._clock = clock
 
@@ -63,8 +63,8 @@ class ControllerTerm:
 
     async def _confirm(self) -> None:
         store = self._store
-        while self.number and store.controls == self.number:
-            if store.services.authority.leased_term() == self.number:
+        while self.term and store.controls == self.term:
+            if store.services.authority.leased_term() == self.term:
                 return
             await self._clock.sleep(LEASE_SECONDS)
         raise ConsensusError(f"node {store.host.node} is not the controller any more", hint="Try again.")

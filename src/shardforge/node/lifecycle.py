@@ -1,9 +1,9 @@
 """The life of a node among the others: it joins, serves its clients, and joins again when it was declared dead.
 
 While it leads the meta shard, it also looks after the cluster. Sessions do not notice who does that.
-While it is excluded because of a cut link, it has no term.
+While it is excluded because of a cut link, it has no incarnation.
 
-Invariant: every term that was begun is ended, once, whoever is cancelled meanwhile. Its sessions end with it.
+Invariant: every incarnation that was begun is ended, once, whoever is cancelled meanwhile. Its sessions end with it.
 """
 
 from __future__ import annotations
@@ -53,14 +53,14 @@ class Sessions(Protocol):
     """The sessions of this node's clients."""
 
     def serve(self, instance: Instance) -> None:
-        """Let the sessions of a term begin."""
+        """Let the sessions of an incarnation begin."""
         ...
 
     def refuse_by(self, refusal: Callable[[], str]) -> None:
         """Refuse new clients at once whenever `refusal` gives a reason."""
         ...
 
-    async def end_term(self, reason: TransactionError) -> None:
+    async def end_incarnation(self, reason: TransactionError) -> None:
         """End all of them, and let none begin."""
         ...
 
@@ -69,8 +69,8 @@ class Sessions(Protocol):
         ...
 
 
-class TermRunner:
-    """Runs one node's terms, one after the other."""
+class Lifecycle:
+    """Runs one node's incarnations, one after the other."""
 
     def __init__(
         self,
@@ -91,9 +91,9 @@ class TermRunner:
     ) -> None:
         """It starts and stops the `services`. `settings` bound what its controllers move."""
         self.services = services
-        self.term: Incarnation | None = None
-        """The present term; None while this node joins."""
-        self.following = StaleReads(
+        self.incarnation: Incarnation | None = None
+        """The present incarnation; None while this node joins."""
+        self.stale_reads = StaleReads(
             live,
             services,
             clock,
@@ -133,7 +133,7 @@ class TermRunner:
         self._task: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
         self._first: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        """The outcome of the first attempt to begin a term."""
+        """The outcome of the first attempt to begin an incarnation."""
 
     @property
     def controller(self) -> ClusterController | None:
@@ -144,10 +144,10 @@ class TermRunner:
         """Begin to lead shards, and to join. The host has been started."""
         self.services.start()
         self._links.start()
-        self.following.start()
-        self._task = asyncio.create_task(self._run(), name="terms")
+        self.stale_reads.start()
+        self._task = asyncio.create_task(self._run(), name="incarnations")
 
-    async def first_term(self) -> None:
+    async def first_incarnation(self) -> None:
         """Return when this node serves for the first time. Raises DatabaseError when it cannot."""
         failure = await asyncio.shield(self._first)
         if failure is not None:
@@ -155,38 +155,38 @@ class TermRunner:
 
     def _refusal(self) -> str:
         """Why new clients should not wait for this node. Empty if it can serve them, if only with stale reads."""
-        has_lease = self.term is not None and self.term.store.membership.held()
-        stands_by = self.following.standby is not None and self.following.cut_off
+        has_lease = self.incarnation is not None and self.incarnation.store.membership.held()
+        stands_by = self.stale_reads.standby is not None and self.stale_reads.cut_off
         return self._links.refusal() or ("" if has_lease or stands_by else self._links.isolation())
 
-    # ---- terms -----------------------------------------------------------------------------------
+    # ---- incarnations ----------------------------------------------------------------------------
 
     async def _run(self) -> None:
         while True:
             try:
-                await self._serve_a_term()
+                await self._serve_once()
             except Exception as error:  # whatever it is: a node that gave up would still lead its shards
                 log.error("could not serve: %s", error, exc_info=not isinstance(error, DatabaseError))
                 self._attempted(error)
                 self._host.resign_where_damaged()
                 await self._clock.sleep(RETRY_SECONDS)
 
-    async def _serve_a_term(self) -> None:
-        await self._end("this node has met an internal error")  # only an error leaves a term behind
+    async def _serve_once(self) -> None:
+        await self._end("this node has met an internal error")  # only an error leaves an incarnation behind
         await self._wait_while_excluded()
-        term = await self._begin_unless_excluded()
-        if term is not None:
+        incarnation = await self._begin_unless_excluded()
+        if incarnation is not None:
             log.info("this node has joined the others, and serves")
-            term.store.while_controller(partial(self._control, term.store))
-            term.store.while_controller(LocalCluster(term.instance).cancel_abandoned)
-            self._sessions.serve(term.instance)
+            incarnation.store.while_controller(partial(self._control, incarnation.store))
+            incarnation.store.while_controller(LocalCluster(incarnation.instance).cancel_abandoned)
+            self._sessions.serve(incarnation.instance)
             self._attempted(None)
-            await self._end(await self._watch(term.store))
+            await self._end(await self._watch(incarnation.store))
 
     async def _wait_while_excluded(self) -> None:
         while self._links.excluded:
             self._links.note_end(self.services.oracle.roster.start_at(self._host.node))
-            self.following.stand_by()  # in case it loses its other links too
+            self.stale_reads.stand_by()  # in case it loses its other links too
             await self._links.changed.wait(LOOK_SECONDS)
         self._links.note_end(0)
 
@@ -194,9 +194,9 @@ class TermRunner:
         """A new process calls all others, so behind a cut it would never be ready."""
 
         async def begin() -> None:
-            self.term = await self._begin()
+            self.incarnation = await self._begin()
 
-        beginning = asyncio.create_task(begin(), name="beginning of term")
+        beginning = asyncio.create_task(begin(), name="beginning of incarnation")
         beginning.add_done_callback(self._links.changed.send)
         try:
             while not (beginning.done() or self._links.excluded):
@@ -206,14 +206,14 @@ class TermRunner:
             await outlast(beginning)
         if not beginning.cancelled():
             beginning.result()
-        return self.term
+        return self.incarnation
 
     def _attempted(self, failure: Exception | None) -> None:
         if not self._first.done():
             self._first.set_result(failure)
 
     async def _watch(self, store: Store) -> str:
-        """Return why the term is over. Meanwhile this node stands by whenever it has no lease."""
+        """Return why the incarnation is over. Meanwhile this node stands by whenever it has no lease."""
         membership, looks = store.membership, 0
         while not membership.ended.done():
             if self._links.excluded:
@@ -222,28 +222,28 @@ class TermRunner:
                 return self._links.refusal() or "this node is excluded from the cluster"
             looks = 0 if membership.held() else looks + 1
             if not looks:
-                await self.following.end_standby()
+                await self.stale_reads.end_standby()
             elif looks >= CUT_OFF_LOOKS:
                 return "this node cannot reach a majority of the cluster"
             elif looks >= STANDBY_LOOKS:
-                self.following.stand_by()
+                self.stale_reads.stand_by()
             await asyncio.wait([membership.ended], timeout=LOOK_SECONDS)
         return "the other nodes took this one for lost"
 
     async def _end(self, why: str) -> None:
-        """Return when the term has ended, which it does though the caller be cancelled."""
-        term, self.term = self.term, None
-        if term is not None:
+        """Return when the incarnation has ended, which it does though the caller be cancelled."""
+        incarnation, self.incarnation = self.incarnation, None
+        if incarnation is not None:
             log.info("the sessions end, because %s", why)
-            self._closing = asyncio.create_task(self._close(term, why), name="end of term")
+            self._closing = asyncio.create_task(self._close(incarnation, why), name="end of incarnation")
         if self._closing is not None and not self._closing.done():
             await asyncio.shield(self._closing)
 
-    async def _close(self, term: Incarnation, why: str) -> None:
-        await self._sessions.end_term(
+    async def _close(self, incarnation: Incarnation, why: str) -> None:
+        await self._sessions.end_incarnation(
             TransactionError(f"terminating connection because {why}", "57P01", hint="Connect again, to any node.")
         )
-        await term.end()
+        await incarnation.end()
 
     # ---- while it leads the meta shard -----------------------------------------------------------
 
@@ -282,17 +282,17 @@ class TermRunner:
         await hand_over(self._host, alive)  # the controller may have given some back meanwhile
 
     def _alive(self) -> set[NodeId]:
-        if self.term is None:
+        if self.incarnation is None:
             return set(dict(self._peering.book.nodes))
-        return set(self.term.store.membership.roster.values())
+        return set(self.incarnation.store.membership.roster.values())
 
     async def _leave(self) -> None:
         await cancel_all([self._task])
         await self._end("this node stops")
 
     async def stop(self) -> None:
-        """End the term for good, and lead no more."""
+        """End the incarnation for good, and lead no more."""
         await self._leave()
         await self._links.stop()
-        await self.following.stop()
+        await self.stale_reads.stop()
         await self.services.stop()
