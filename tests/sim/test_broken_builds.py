@@ -148,7 +148,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "a slot that keeps no versions": (
         {"workload": "slot", "faults": ("slow-disk",), "by": "too old"},
-        patch.object(slots, "write_hold", _nothing),
+        patch.object(slots, "write_protected", _nothing),
     ),
     "a position that is not committed with the rows": (
         {"workload": "subscriber", "faults": ("crash",), "by": "sent_moves differs"},

@@ -18,7 +18,7 @@ from shardforge.shard.oracle.timeline import Segment, Timeline
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.feeds.protected_timestamps import OF_SLOT
 
-HOLD_SECONDS = 900.0
+PROTECTION_SECONDS = 900.0
 """How long old versions are kept for a backup that is not heard of."""
 DELETIONS_SECONDS = 35 * 86400.0
 """How long deleted keys are remembered for the next backup."""
@@ -26,13 +26,13 @@ PAGE_BYTES = 1 << 20
 """A page ends with the pair that reaches this."""
 
 
-def full_hold(place: str) -> str:
+def full_protection(place: str) -> str:
     """The name under which is kept what has changed since the last full backup at a place."""
     return f"{place}=full"
 
 
 class PlaceState(NamedTuple):
-    """The backups to one place, as far as holds tell of them. Times are microseconds since 1970; 0: there is none."""
+    """The backups to one place, as far as the cluster knows of them. Times are microseconds since 1970; 0: there is none."""
 
     place: str
     last_us: int
@@ -41,13 +41,13 @@ class PlaceState(NamedTuple):
     continuous: bool
 
 
-def backups_in(holds: Mapping[str, ProtectedTimestamp], timeline: Timeline) -> list[PlaceState]:
+def backups_in(protected: Mapping[str, ProtectedTimestamp], timeline: Timeline) -> list[PlaceState]:
     """The places that the cluster keeps something for."""
     found = []
-    for place in sorted({re.split("[+=]", name)[0] for name in holds if not name.startswith(OF_SLOT)}):
-        last, full = holds.get(place), holds.get(full_hold(place))
-        times = [0 if hold is None else timeline.time_of(hold.timestamp) for hold in (last, full)]
-        running = sum(name.startswith(f"{place}+") for name in holds)
+    for place in sorted({re.split("[+=]", name)[0] for name in protected if not name.startswith(OF_SLOT)}):
+        last, full = protected.get(place), protected.get(full_protection(place))
+        times = [0 if one is None else timeline.time_of(one.timestamp) for one in (last, full)]
+        running = sum(name.startswith(f"{place}+") for name in protected)
         found.append(PlaceState(place, times[0], times[1], running, last is not None and last.versions))
     return found
 

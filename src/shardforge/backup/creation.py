@@ -1,6 +1,6 @@
 """Making a backup: one moment of the whole cluster, read page by page while everybody goes on.
 
-    hold old versions  ->  `started`  ->  files of pages, in key order  ->  `manifest`  ->  hold what the next one needs
+    protect old versions  ->  `started`  ->  files of pages, in key order  ->  `manifest`  ->  protect what the next one needs
 
 Whoever comes after an interrupted one finds `started` and the finished files, and goes on behind the last of them, at
 the same moment; unless the cluster has given up what it kept for it. Then its files are removed, and another begins.
@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from shardforge import __version__
 from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, chain, id_of
 from shardforge.backup.blocks import FileWriter
-from shardforge.backup.cluster import DELETIONS_SECONDS, HOLD_SECONDS, Cluster, Held, Page, full_hold
+from shardforge.backup.cluster import DELETIONS_SECONDS, PROTECTION_SECONDS, Cluster, Held, Page, full_protection
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
@@ -91,7 +91,7 @@ async def _make(
     else:
         await _sign(archive, place, os.getpid())
     started = place.started
-    renewing = asyncio.ensure_future(_renew_hold(cluster, started))
+    renewing = asyncio.ensure_future(_renew_protection(cluster, started))
     try:
         place = await _read_all(cluster, archive, place, progress)
     except BaseException:  # a node outlives its attempt, and the next one may be asked of another node
@@ -113,7 +113,7 @@ async def _make(
     )
     await archive.write(f"{place.id}/manifest", backup)
     if backup.full:
-        await patient(lambda: cluster.keep(full_hold(name), until, DELETIONS_SECONDS, versions=False))
+        await patient(lambda: cluster.keep(full_protection(name), until, DELETIONS_SECONDS, versions=False))
     seconds = keep_seconds or DELETIONS_SECONDS
     await patient(lambda: cluster.keep(name, until, seconds, versions=bool(keep_seconds)))
     await patient(lambda: cluster.release(started.hold))
@@ -183,10 +183,10 @@ def _file_name(backup: str, number: int) -> str:
     return f"{backup}/{number:06}.sfb"
 
 
-async def _renew_hold(cluster: Cluster, started: Started) -> None:
-    """Keep the cluster's old versions until cancelled: on a slow line one file takes longer than a hold lasts."""
+async def _renew_protection(cluster: Cluster, started: Started) -> None:
+    """Keep the cluster's old versions until cancelled: on a slow line one file takes longer than the protection lasts."""
     while True:
-        await asyncio.sleep(HOLD_SECONDS / 10)
+        await asyncio.sleep(PROTECTION_SECONDS / 10)
         with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone
             await _still_held(cluster, started)
 
@@ -218,7 +218,7 @@ async def _still_held(cluster: Cluster, started: Started) -> bool:
 async def _held_from(cluster: Cluster, hold: str, since: Timestamp) -> bool:
     """Whether all versions from a timestamp on are there; then they are kept."""
     try:
-        await patient(lambda: cluster.keep(hold, since, HOLD_SECONDS, versions=True))
+        await patient(lambda: cluster.keep(hold, since, PROTECTION_SECONDS, versions=True))
     except DatabaseError as error:
         if error.sqlstate != "55000":
             raise

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.backup.cluster import HOLD_SECONDS, PAGE_BYTES, Held, Landing, Page, full_hold
+from shardforge.backup.cluster import PAGE_BYTES, PROTECTION_SECONDS, Held, Landing, Page, full_protection
 from shardforge.backup.plan import Contents, Plan, Planner, Selection
 from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError
@@ -101,7 +101,7 @@ class LocalCluster:
         self._catalog = instance.catalog
         self._coordinator = instance.store.coordinator
         self._history = instance.store.history
-        self._holds = instance.store.holds
+        self._protected = instance.store.holds
         self._plans: dict[str, _Planned] = {}
         self._noted_ns: dict[str, int] = {}
 
@@ -114,11 +114,11 @@ class LocalCluster:
 
     async def hold(self, name: str) -> Held:
         """See `Cluster`."""
-        timestamp = await self._holds.begin(name, HOLD_SECONDS)
+        timestamp = await self._protected.begin(name, PROTECTION_SECONDS)
         place = name.partition("+")[0]
-        rows = await self._holds.rows()
-        last, full = rows.get(place), rows.get(full_hold(place))
-        oldest = min([timestamp, *(hold.timestamp for hold in (last, full) if hold is not None)])
+        rows = await self._protected.rows()
+        last, full = rows.get(place), rows.get(full_protection(place))
+        oldest = min([timestamp, *(one.timestamp for one in (last, full) if one is not None)])
         return Held(
             timestamp,
             Timestamp(0) if last is None else last.timestamp,
@@ -129,11 +129,11 @@ class LocalCluster:
 
     async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
         """See `Cluster`."""
-        await self._holds.keep(name, timestamp, seconds, versions=versions)
+        await self._protected.keep(name, timestamp, seconds, versions=versions)
 
     async def release(self, name: str) -> None:
         """See `Cluster`."""
-        await self._holds.release(name)
+        await self._protected.release(name)
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
         """See `Cluster`."""

@@ -171,7 +171,7 @@ async def test_old_versions_are_kept_while_a_file_is_on_its_way(site):
             await super().put(name, data)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(creation, "HOLD_SECONDS", 1.0)
+        patch.setattr(creation, "PROTECTION_SECONDS", 1.0)
         patch.setattr(site.cluster, "keep", noted)
         assert (await site.back_up(Slow)).full
 

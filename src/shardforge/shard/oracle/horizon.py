@@ -12,22 +12,22 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader
 
-HOLDS_START: Final = meta_key("hold")
+PROTECTED_START: Final = meta_key("hold")
 
 
 class ProtectedTimestamp(msgspec.Struct, frozen=True, array_like=True):
-    """A backup's row in the meta shard: which versions are kept, and until when (`txn.holds`)."""
+    """A row of the meta shard that says which versions are kept for a backup or a slot, and until when."""
 
     timestamp: Timestamp
     expires_us: int
-    """The hold's end, as `Oracle.expiry_us` gives it."""
+    """Its end, as `Oracle.expiry_us` gives it."""
     versions: bool
     """All versions; else only which rows were deleted."""
     renewed: Timestamp = Timestamp(0)
     """The timestamp from which its time counts."""
 
 
-decode_hold: Final = msgspec.msgpack.Decoder(ProtectedTimestamp).decode
+decode_protected: Final = msgspec.msgpack.Decoder(ProtectedTimestamp).decode
 
 
 class Horizon(msgspec.Struct, frozen=True, array_like=True):
@@ -44,14 +44,17 @@ class Horizon(msgspec.Struct, frozen=True, array_like=True):
 
 
 def holds_in(meta: Reader) -> list[ProtectedTimestamp]:
-    """The holds in the meta shard's engine."""
-    return [decode_hold(value) for _, _, value in mvcc.scan(meta, HOLDS_START, prefix_end(HOLDS_START), INFINITY)]
+    """The protected timestamps in the meta shard's engine."""
+    return [
+        decode_protected(value)
+        for _, _, value in mvcc.scan(meta, PROTECTED_START, prefix_end(PROTECTED_START), INFINITY)
+    ]
 
 
 def horizon_of(
-    readers: Iterable[Timestamp], holds: Sequence[ProtectedTimestamp], *, lacks_space: bool, full: str
+    readers: Iterable[Timestamp], protected: Sequence[ProtectedTimestamp], *, lacks_space: bool, full: str
 ) -> Horizon:
     """The horizon, from the oldest reader of each process."""
-    oldest = min([*readers, *(hold.timestamp for hold in holds if hold.versions)], default=Timestamp(0))
-    deletions = min((hold.timestamp for hold in holds if not hold.versions), default=Timestamp(0))
+    oldest = min([*readers, *(one.timestamp for one in protected if one.versions)], default=Timestamp(0))
+    deletions = min((one.timestamp for one in protected if not one.versions), default=Timestamp(0))
     return Horizon(oldest, deletions, lacks_space, full)

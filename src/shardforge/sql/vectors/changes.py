@@ -31,8 +31,8 @@ class ChangedKeys:
 
     def __init__(self, coordinator: Coordinator, space: IndexSpace) -> None:
         self.noted = asyncio.Event()
-        self._subscription = ChangeWatcher(coordinator, space, Timestamp(0), self._note, self.noted.set)
-        self.spans, self.owns = self._subscription.spans, self._subscription.owns
+        self._watcher = ChangeWatcher(coordinator, space, Timestamp(0), self._note, self.noted.set)
+        self.spans, self.owns = self._watcher.spans, self._watcher.owns
         self.lost = True
         """Whether changes may have been missed since the last scan began."""
         self._oracle = coordinator.oracle
@@ -52,14 +52,14 @@ class ChangedKeys:
     def close(self) -> None:
         """End the watches."""
         self.doubt(INFINITY)
-        self._subscription.close()
+        self._watcher.close()
 
     async def pull(self, snapshot: Timestamp = INFINITY) -> None:
         """Ask the leaders for changes, unless that was done since a snapshot. Queries that wait share one pull."""
         async with self._pulling:
             if self._pulled < snapshot and self._missed < INFINITY:
                 at = self._oracle.last if snapshot == INFINITY else max(snapshot, self._oracle.last)
-                self._marked, self._pulled = await self._subscription.pull(at, MARKED_MAX), at
+                self._marked, self._pulled = await self._watcher.pull(at, MARKED_MAX), at
 
     def _note(self, hints: Sequence[Hint]) -> None:
         unread = self._unread
@@ -83,10 +83,10 @@ class ChangedKeys:
         if self.noted.is_set() or self.lost:
             self.noted.clear()
             await self.pull()
-        while (gap := self._subscription.gap) is not None and not self.lost:
+        while (gap := self._watcher.gap) is not None and not self.lost:
             try:
                 if not gap.overflowed:
-                    async for hints in self._subscription.missed():
+                    async for hints in self._watcher.catch_up_scan():
                         self._note(hints)
                     continue
             except QueryError as error:
@@ -104,7 +104,7 @@ class ChangedKeys:
         if not self.lost:
             self._since, self._recent_count = at, 0
             self._recent.clear()
-            self._subscription.skip_to(at)
+            self._watcher.skip_to(at)
             self._unread = {key: timestamp for key, timestamp in self._unread.items() if timestamp > at}
 
     def unread(self, count: int) -> list[bytes]:
@@ -132,7 +132,7 @@ class ChangedKeys:
         snapshot = transaction.snapshot
         if snapshot < self._since or len(self._unread) > most or transaction.streamed is not None:
             return None
-        if self._marked is None or self._subscription.gap is not None:
+        if self._marked is None or self._watcher.gap is not None:
             self.noted.set()
             return None
         keys = [*self._unread, *self._marked]

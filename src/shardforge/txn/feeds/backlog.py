@@ -57,7 +57,7 @@ class _Run:
 
 
 class Backlog:
-    """One feed's."""
+    """The hints of one feed, in memory and in sorted runs on disk."""
 
     def __init__(self, spill: SpillSpace) -> None:
         self._spill = spill

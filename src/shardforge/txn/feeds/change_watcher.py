@@ -1,7 +1,7 @@
-"""Follows which keys of a table are committed, by a watch at each of their leaders (`shard.leader.watches`).
+"""Learns which keys of a table are committed, by a watch at each of their leaders (`shard.leader.watches`).
 
 A new watch may have missed commits: after a change of leaders, a split or a merge, or when the last one had too many
-hints. Its spans are a *gap* then, and a scan of their versions finds what is missing.
+hints. Its spans are a *gap* then, and a *catch-up scan* of their versions finds what is missing.
 
 Invariant: every commit after `since` and up to `closed` was delivered at least once, or lies in the gap. A pull may
 fail or be cancelled at any point. One runs at a time.
@@ -22,7 +22,7 @@ from shardforge.shard.leader.watches import Hint, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
 HINTS_MAX = 50_000
-"""The watches of a subscription share so many hints, but each may keep a quarter. A `Backlog` has as many in memory."""
+"""The watches of a watcher share so many hints, but each may keep a quarter. A `Backlog` has as many in memory."""
 SPANS_AT_ONCE: Final = 32
 
 
@@ -59,7 +59,7 @@ class Gap:
 
 
 class ChangeWatcher:
-    """Begins with the first pull. Close it."""
+    """The watches of one reader of commits. They begin with the first pull. Close it."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class ChangeWatcher:
         self._generation = 0
         self._overflowed = -1
         """The last watch that was heard to have overflowed."""
-        assert coordinator.watches is not None, "the past does not change"
+        assert coordinator.watches is not None, "stale reads see no changes"
         self._watches = coordinator.watches
         self._number = self._watches.subscribe(self)
 
@@ -93,12 +93,12 @@ class ChangeWatcher:
         self._watches.unsubscribe(self._number)
 
     def wake(self, overflowed: int) -> None:
-        """See `Subscriber`."""
+        """A watch has news, or has ended with too many hints."""
         self._overflowed = overflowed or self._overflowed
         self._wake()
 
     def shards_changed(self) -> None:
-        """See `Subscriber`."""
+        """Ask for a pull if a leader has changed, because its watch has ended without a word."""
         if any(shard.retired for shard in self._parts):
             self._wake()
 
@@ -177,7 +177,7 @@ class ChangeWatcher:
 
     # ---- gaps ------------------------------------------------------------------------------------
 
-    async def missed(self) -> AsyncGenerator[list[Hint], None]:
+    async def catch_up_scan(self) -> AsyncGenerator[list[Hint], None]:
         """The hints of the gap, in no order. After the last ones there is no gap, unless a pull has widened it.
 
         Raises 72000 when their versions may be gone.

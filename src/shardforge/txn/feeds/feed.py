@@ -46,14 +46,14 @@ class Change(NamedTuple):
 
 
 class Feed:
-    """Made by `open`. Close it: until then, versions since where it stands are kept."""
+    """The changes of some keys. Close it: until then, it keeps the versions from its position on."""
 
     def __init__(self, coordinator: Coordinator, keys: Keys, since: Timestamp, spill: SpillSpace) -> None:
         self.coordinator = coordinator
         self.position = since
         """Everything up to here has been handed out."""
         self._backlog = Backlog(spill)
-        self._subscription = ChangeWatcher(coordinator, keys, since, self._backlog.add, self._wake)
+        self._watcher = ChangeWatcher(coordinator, keys, since, self._backlog.add, self._wake)
         self._has_news = False
         self._news = Signal()
         coordinator.snapshots.pin(since)
@@ -65,10 +65,10 @@ class Feed:
         """The changes after a timestamp, which begin with a scan; None: after a moment within this call."""
         feed = cls(coordinator, keys, coordinator.oracle.last if since is None else since, spill)
         try:
-            await feed._subscription.pull(feed.position, 0)
+            await feed._watcher.pull(feed.position, 0)
             if since is None:
                 feed.advance(await coordinator.oracle.next())
-                feed._subscription.skip_to(feed.position)
+                feed._watcher.skip_to(feed.position)
         except BaseException:
             feed.close()
             raise
@@ -76,7 +76,7 @@ class Feed:
 
     def close(self) -> None:
         """Let go of old versions."""
-        self._subscription.close()
+        self._watcher.close()
         self._backlog.close()
         self.coordinator.snapshots.unpin(self.position)
 
@@ -87,40 +87,40 @@ class Feed:
     @property
     def backlog(self) -> int | None:
         """How many changes are known in this process to wait; None: more than memory keeps."""
-        there, here = self._subscription.backlog, self._backlog.count
+        there, here = self._watcher.backlog, self._backlog.count
         return None if there is None or here is None else there + here
 
     async def wait(self, seconds: float) -> None:
         """Return when something was committed, a moment later, or after so many seconds."""
-        if self._has_news or self._backlog.count != 0 or self._subscription.gap or await self._news.wait(seconds):
+        if self._has_news or self._backlog.count != 0 or self._watcher.gap or await self._news.wait(seconds):
             await asyncio.sleep(COALESCE_SECONDS)
         self._has_news = False
 
-    async def follow(self, keys: Keys, added: list[Bounds]) -> None:
-        """Follow other keys from where it stands. Only the spans that are new among them are scanned.
+    async def switch_to(self, keys: Keys, added: list[Bounds]) -> None:
+        """Read other keys from where it stands. Only the spans that are new among them are scanned.
 
         A feed in which this has failed can only be closed.
         """
-        old = self._subscription
-        self._subscription = ChangeWatcher(self.coordinator, keys, self.position, self._backlog.add, self._wake)
+        old = self._watcher
+        self._watcher = ChangeWatcher(self.coordinator, keys, self.position, self._backlog.add, self._wake)
         try:
-            await self._subscription.pull(self.position, 0)
-            await self._subscription.take_over(old, added)
+            await self._watcher.pull(self.position, 0)
+            await self._watcher.take_over(old, added)
             await self._scan(old)
         finally:
             old.close()
 
     async def fill(self, until: Timestamp, *, any_number: bool = True) -> None:
         """Find all commits up to a timestamp that was drawn. Without `any_number` it may raise UnknownChangesError."""
-        await self._subscription.pull(until)
+        await self._watcher.pull(until)
         if not any_number and self.position < until and self.backlog is None:
             raise UnknownChangesError
-        await self._scan(self._subscription)
+        await self._scan(self._watcher)
         await run_preemptible(self._backlog.settle)
 
-    async def _scan(self, subscription: ChangeWatcher) -> None:
-        if subscription.gap is not None:
-            async with aclosing(subscription.missed()) as pages:
+    async def _scan(self, watcher: ChangeWatcher) -> None:
+        if watcher.gap is not None:
+            async with aclosing(watcher.catch_up_scan()) as pages:
                 async for hints in pages:
                     self._backlog.add(hints)
                     if self._backlog.is_full:

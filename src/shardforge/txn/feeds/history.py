@@ -1,10 +1,10 @@
 """Reads the commits between two timestamps as pairs of the engines, over all shards. Backups are made of these.
 
-    hold versions from T on  ->  every commit at or below T is applied  ->  pages of pairs, in key order
+    protect versions from T on  ->  every commit at or below T is applied  ->  pages of pairs, in key order
 
 After the second step nothing hides what T sees: no mark, no intent. So a page is a plain walk over stored
-versions, wherever the shard is led, and whichever node is asked. Reading is refused when no hold covers it
-(`txn.holds`).
+versions, wherever the shard is led, and whichever node is asked. Reading is refused when no protected timestamp covers
+it (`txn/feeds/protected_timestamps.py`).
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ class Page(NamedTuple):
 class History:
     """The history of a running store."""
 
-    def __init__(self, coordinator: Coordinator, holds: Holds) -> None:
+    def __init__(self, coordinator: Coordinator, protected: Holds) -> None:
         self._coordinator = coordinator
-        self._holds = holds
+        self._protected = protected
         self._applied = Timestamp(0)
         """Every commit at or below it is in the engines."""
         self._sizes: list[tuple[Shard, int]] = []
@@ -77,7 +77,7 @@ class History:
         size = looked_at = 0
         while place.key < KEY_SPACE_END and size < bytes_max and looked_at < LOOK_BYTES:
             try:
-                pairs, following, deleted = await self._portion(place, with_deletions=after > 0)
+                pairs, behind, deleted = await self._portion(place, with_deletions=after > 0)
             except MovedError:
                 continue
             chosen = [] if after == since else mvcc.newest_pairs(pairs, after, since, place.dealt_with(since))
@@ -89,10 +89,10 @@ class History:
             read = _size(pairs)
             looked_at += read
             size += read if len(chosen) == len(pairs) else _size(chosen)
-            place = following
+            place = behind
             await yield_now()
-        holds = await self._holds.rows()  # afterwards, since another process may end a hold at any time
-        if not keeps(holds, since, versions=True) or (after and not keeps(holds, after, versions=False)):
+        protected = await self._protected.rows()  # afterwards, since another process may remove one at any time
+        if not keeps(protected, since, versions=True) or (after and not keeps(protected, after, versions=False)):
             raise QueryError("the versions of that time are not kept any more", "55000")
         if place.key >= KEY_SPACE_END:
             return Page(found, b"", 1.0)
@@ -117,15 +117,15 @@ class History:
         end = shard.descriptor.span.end
         found: Portion = await shard.ask(ReadPortion(place.engine_key, Place(end).engine_key, PAIRS_A_TURN))
         pairs = found.pairs
-        following = Place(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if found.more else Place(end)
+        behind = Place(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if found.more else Place(end)
         deleted: list[Pair] = []
-        low, high = mvcc.deletions_span(place.key, following.key)
+        low, high = mvcc.deletions_span(place.key, behind.key)
         while with_deletions and low < high:
             found = await shard.ask(ReadPortion(low, high, PAIRS_A_TURN))
             deleted += found.pairs
             low = deleted[-1][0] + b"\x00" if found.more else high
             await yield_now()
-        return pairs, following, deleted
+        return pairs, behind, deleted
 
     async def _apply(self, until: Timestamp) -> None:
         """Return when every commit at or below a timestamp is in the engines of all present and future leaders."""

@@ -1,15 +1,16 @@
-"""Backups and replication slots keep versions from the garbage collector by holds.
+"""Backups and replication slots keep versions from the garbage collector by protected timestamps.
 
-Each hold is a row of the meta shard, where the controller reads it for the horizon of garbage collection. Any process
+Each is a row of the meta shard, where the controller reads it for the horizon of garbage collection. Any process
 may change the rows, so none keeps a copy of them.
 
     s hold <name>    since when something is kept, until when, and what
 
-A hold of *versions* keeps all that readers from its timestamp on need, and the rows of tables that are dropped
-meanwhile. A hold of *deletions* costs almost nothing: old versions go, and only the keys of deleted rows are remembered
-(`t` in `storage.mvcc`). So a backup can bring what has changed since the last one, however long ago that was.
+One that protects *versions* keeps all that readers from its timestamp on need, and the rows of tables that are dropped
+meanwhile. One that protects *deletions* costs almost nothing: old versions go, and only the keys of deleted rows are
+remembered (`t` in `storage.mvcc`). So a backup can bring what has changed since the last one, however long ago that
+was.
 
-A hold that nobody renews ends when it has reached its age. It ends by a commit that removes its row, so that no later
+One that nobody renews ends when it has reached its age. It ends by a commit that removes its row, so that no later
 controller takes it for valid again.
 """
 
@@ -26,17 +27,17 @@ from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.ports import Clock
-from shardforge.shard.oracle.horizon import HOLDS_START, ProtectedTimestamp, decode_hold
+from shardforge.shard.oracle.horizon import PROTECTED_START, ProtectedTimestamp, decode_protected
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
 LOOK_SECONDS: Final = 5.0
-"""How often the controller looks for holds that have expired or ended."""
+"""How often the controller looks for rows that have expired or ended."""
 OF_SLOT: Final = "slot "
-"""The names of the holds of replication slots begin so. They end with their slots, and not at a time."""
-_HOLDS_END: Final = prefix_end(HOLDS_START)
+"""The names of the rows of replication slots begin so. They end with their slots, and not at a time."""
+_PROTECTED_END: Final = prefix_end(PROTECTED_START)
 _CHANGE_LOCK: Final = meta_key("changing holds")
-"""Each change locks this key, so that no hold ends while another one takes over what it has kept."""
+"""Each change locks this key, so that no protection ends while another one takes over what it has kept."""
 
 log = logging.getLogger("shardforge.garbage")
 
@@ -44,7 +45,7 @@ Rows = dict[str, ProtectedTimestamp]
 
 
 class Holds:
-    """The holds of the cluster."""
+    """The protected timestamps of the cluster."""
 
     def __init__(self, coordinator: Coordinator, clock: Clock) -> None:
         self._coordinator = coordinator
@@ -54,7 +55,7 @@ class Holds:
         self._answered = INFINITY
 
     async def rows(self) -> Rows:
-        """The holds that are in force, by their names."""
+        """The protected timestamps that are in force, by their names."""
         return await transact(self._coordinator, _read)
 
     async def oldest(self, otherwise: Timestamp) -> Timestamp:
@@ -65,56 +66,56 @@ class Holds:
 
     async def begin(self, name: str, seconds: float) -> Timestamp:
         """Keep all versions for so long; return the timestamp from which on they are kept."""
-        await self._change(name, lambda _, now: self._hold(now, now, seconds, versions=True))
+        await self._change(name, lambda _, now: self._row(now, now, seconds, versions=True))
         return await self._coordinator.oracle.next()  # whoever removes something later than this has seen the row
 
     async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
-        """Let a hold last so long from now on, and keep less. Raises QueryError 55000 when that is gone already."""
+        """Let one last so long from now on, and keep less. Raises QueryError 55000 when that is gone already."""
 
         def renewed(rows: Rows, now: Timestamp) -> ProtectedTimestamp:
             if not keeps(rows, timestamp, versions=versions):
                 hint = "It was not heard of for too long. Begin another one."
                 raise QueryError("what was kept for the backup is not kept any more", "55000", hint=hint)
-            return self._hold(timestamp, now, seconds, versions=versions)
+            return self._row(timestamp, now, seconds, versions=versions)
 
         await self._change(name, renewed)
 
     async def release(self, name: str) -> None:
-        """End a hold, if it is there."""
+        """End a protected timestamp, if it is there."""
         await self._change(name, lambda *_: None)
 
     async def run(self) -> None:
-        """At the controller: end the holds that nobody renews, until cancelled."""
+        """At the controller: end the protected timestamps that nobody renews, until cancelled."""
         while True:
             await self._clock.sleep(LOOK_SECONDS)
-            leader = self._coordinator.router.shard_of(HOLDS_START).local
+            leader = self._coordinator.router.shard_of(PROTECTED_START).local
             if leader is None:
                 continue
             try:  # a transaction would draw timestamps in an idle cluster
-                stored = leader.applied.newest_in(HOLDS_START, _HOLDS_END)
-                rows = {_name_of(key): decode_hold(value) for key, value in stored}
+                stored = leader.applied.newest_in(PROTECTED_START, _PROTECTED_END)
+                rows = {_name_of(key): decode_protected(value) for key, value in stored}
                 self._notice(rows)
-                for name, hold in rows.items():
-                    if self._coordinator.oracle.has_expired(hold.renewed, hold.expires_us):
-                        log.warning("the hold of old versions for backup %s has expired", name)
-                        await self._change(name, partial(_unless_renewed, name, hold))
+                for name, row in rows.items():
+                    if self._coordinator.oracle.has_expired(row.renewed, row.expires_us):
+                        log.warning("the protection of old versions for backup %s has expired", name)
+                        await self._change(name, partial(_unless_renewed, name, row))
             except DatabaseError as error:
-                log.debug("expired holds stay for now: %s", error)
+                log.debug("expired protected timestamps stay for now: %s", error)
 
-    def _hold(self, timestamp: Timestamp, now: Timestamp, seconds: float, *, versions: bool) -> ProtectedTimestamp:
+    def _row(self, timestamp: Timestamp, now: Timestamp, seconds: float, *, versions: bool) -> ProtectedTimestamp:
         return ProtectedTimestamp(timestamp, self._coordinator.oracle.expiry_us(now, seconds), versions, now)
 
     async def _change(self, name: str, decide: Callable[[Rows, Timestamp], ProtectedTimestamp | None]) -> None:
-        """Store the hold that `decide` makes of the present holds and time; None removes it."""
+        """Store the row that `decide` makes of the present rows and time; None removes it."""
 
         async def write(transaction: Transaction) -> Rows:
-            await lock_holds(transaction)
+            await lock_protected(transaction)
             transaction.begin_statement()
             rows = await _read(transaction)
-            hold = decide(rows, await transaction.read_timestamp())
-            if rows.pop(name, None) != hold:
-                await write_hold(transaction, name, hold)
-            return rows if hold is None else rows | {name: hold}
+            row = decide(rows, await transaction.read_timestamp())
+            if rows.pop(name, None) != row:
+                await write_protected(transaction, name, row)
+            return rows if row is None else rows | {name: row}
 
         self._notice(await transact(self._coordinator, write))
 
@@ -125,28 +126,28 @@ class Holds:
                 listener()
 
 
-async def lock_holds(transaction: Transaction) -> None:
-    """Let no other transaction change a hold."""
+async def lock_protected(transaction: Transaction) -> None:
+    """Let no other transaction change a protected timestamp."""
     await transaction.lock([_CHANGE_LOCK], LockStrength.UPDATE, WaitPolicy.BLOCK)
 
 
-async def write_hold(transaction: Transaction, name: str, hold: ProtectedTimestamp | None) -> None:
-    """Store a hold, after `lock_holds`; None removes it."""
+async def write_protected(transaction: Transaction, name: str, row: ProtectedTimestamp | None) -> None:
+    """Store a protected timestamp, after `lock_protected`; None removes it."""
     key = meta_key("hold", name)
     await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
-    if hold is None:
+    if row is None:
         transaction.delete(key)
     else:
-        transaction.put(key, msgspec.msgpack.encode(hold))
+        transaction.put(key, msgspec.msgpack.encode(row))
 
 
 def keeps(rows: Rows, timestamp: Timestamp, *, versions: bool) -> bool:
     """Whether all versions from a timestamp on are kept, or at least the keys of the rows deleted after it."""
-    return any(hold.timestamp <= timestamp and (hold.versions or not versions) for hold in rows.values())
+    return any(row.timestamp <= timestamp and (row.versions or not versions) for row in rows.values())
 
 
-def _oldest(holds: Iterable[ProtectedTimestamp]) -> Timestamp:
-    return min((hold.timestamp for hold in holds if hold.versions), default=INFINITY)
+def _oldest(rows: Iterable[ProtectedTimestamp]) -> Timestamp:
+    return min((row.timestamp for row in rows if row.versions), default=INFINITY)
 
 
 def _unless_renewed(name: str, expired: ProtectedTimestamp, rows: Rows, _: Timestamp) -> ProtectedTimestamp | None:
@@ -154,9 +155,9 @@ def _unless_renewed(name: str, expired: ProtectedTimestamp, rows: Rows, _: Times
 
 
 def _name_of(key: bytes) -> str:
-    return key[len(HOLDS_START) + 1 : -2].decode()
+    return key[len(PROTECTED_START) + 1 : -2].decode()
 
 
 async def _read(transaction: Transaction) -> Rows:
-    chunks = transaction.scan(HOLDS_START, _HOLDS_END)
-    return {_name_of(key): decode_hold(value) async for chunk in chunks for key, value in chunk}
+    chunks = transaction.scan(PROTECTED_START, _PROTECTED_END)
+    return {_name_of(key): decode_protected(value) async for chunk in chunks for key, value in chunk}

@@ -1,6 +1,6 @@
-"""Replication slots. Each is a row of the meta shard, `s slot <name>`, with a hold of old versions (`txn.holds`).
+"""Replication slots. Each is a row of the meta shard, `s slot <name>`, with a protected timestamp.
 
-A position is a timestamp: all commits at or below it are behind it. A slot and its hold change in one transaction.
+A position is a timestamp: all commits at or below it are behind it. Both rows change in one transaction.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.oracle.horizon import ProtectedTimestamp
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.txn.coordinator import Coordinator, Transaction
-from shardforge.txn.feeds.protected_timestamps import OF_SLOT, lock_holds, write_hold
+from shardforge.txn.feeds.protected_timestamps import OF_SLOT, lock_protected, write_protected
 from shardforge.txn.internal import transact
 
 PREFIX: Final = meta_key("slot")
@@ -104,7 +104,7 @@ async def change_slot(coordinator: Coordinator, name: str, decide: Decision) -> 
     key = meta_key("slot", name)
 
     async def write(transaction: Transaction) -> Slot | None:
-        await lock_holds(transaction)
+        await lock_protected(transaction)
         _, stored = await transaction.claim(key)
         before = None if stored is None else decode_slot(stored)
         slot = await decide(before)
@@ -114,8 +114,8 @@ async def change_slot(coordinator: Coordinator, name: str, decide: Decision) -> 
             transaction.delete(key)
         else:
             transaction.put(key, msgspec.msgpack.encode(slot))
-        hold = None if slot is None or slot.lost else ProtectedTimestamp(slot.kept, INFINITY, versions=True)
-        await write_hold(transaction, OF_SLOT + name, hold)
+        protected = None if slot is None or slot.lost else ProtectedTimestamp(slot.kept, INFINITY, versions=True)
+        await write_protected(transaction, OF_SLOT + name, protected)
         return slot
 
     return await transact(coordinator, write)

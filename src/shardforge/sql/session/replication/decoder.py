@@ -176,7 +176,7 @@ class Decoder:
             feed.advance(self.position)
             if (new := self._era) is not old and new.storages != old.storages:
                 added = [table for table in new.tables.values() if storage_number(table) not in old.storages]
-                await feed.follow(new.spans, _Spans(added).whole())
+                await feed.switch_to(new.spans, _Spans(added).whole())
                 await feed.fill(until)
             await yield_now()
         feed.advance(until)

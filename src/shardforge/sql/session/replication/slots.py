@@ -90,7 +90,7 @@ class SessionSlots:
         had = name in session.sending
         try:
             await change_slot(coordinator, name, made)
-            position = await coordinator.oracle.next()  # whoever removes something later than this has seen the hold
+            position = await coordinator.oracle.next()  # whoever removes something later than this has seen the slot
             await self._change(name, lambda slot: advanced(slot, position))
             had = had or temporary
         finally:
