@@ -62,7 +62,7 @@ class VersionState(NamedTuple):
         """The state outside a raise."""
         return cls(version, version)
 
-    def following(self, version: int, proposed: int, age: Age) -> VersionState:
+    def after_hearing(self, version: int, proposed: int, age: Age) -> VersionState:
         """The state after a book of that age, which names the cluster's version and the one that is proposed, or 0.
 
         Only a newer book takes a pin back, because the book of a former controller may come late.

@@ -79,7 +79,7 @@ def test_columns_have_the_commits_of_all_nodes_and_the_view_of_the_transaction(n
         await old.run("COMMIT")
         await writer.run("UPDATE sale SET amount = 1")
         await until(
-            lambda: all(one.changes.backlog is None for one in cluster[FIRST].instance.columnar.copy.following.values())
+            lambda: all(one.changes.backlog is None for one in cluster[FIRST].instance.columnar.copy.watched.values())
         )
         assert await by_columns(cluster, node, client), "more has changed than watches keep"
         await writer.run("ALTER TABLE sale DROP amount, ADD amount int DEFAULT 2")

@@ -7,7 +7,7 @@ from itertools import combinations_with_replacement
 
 import pytest
 
-from shardforge.txn.deadlock import FOLLOW, DeadlockSearch
+from shardforge.txn.deadlock import TRACE, DeadlockSearch
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
 
@@ -63,7 +63,7 @@ def test_a_cycle_of_three_processes_has_one_victim_though_messages_are_lost() ->
         clients = [await cluster.session(node) for node in (1, 2, 3)]
         for client, lock in zip(clients, locks, strict=True):
             await client.run("BEGIN", lock)
-        lost = cluster.hold(FOLLOW, count=None)
+        lost = cluster.hold(TRACE, count=None)
         waits = [await waiting(client, locks[place - 1], "COMMIT") for place, client in enumerate(clients)]
         await asyncio.sleep(1)
         lost.drop()
@@ -92,7 +92,7 @@ def test_waits_that_did_not_exist_at_one_time_are_no_deadlock() -> None:
             one, other = clients[first], clients[1 - first]
             for client, row in zip(clients, rows, strict=True):
                 await client.run("BEGIN", row, "SAVEPOINT s")
-            question = cluster.hold(FOLLOW)
+            question = cluster.hold(TRACE)
             assert await one.outcome("SET statement_timeout = 150", rows[1 - first]) == "57014"
             wait = await waiting(other, rows[first], "COMMIT")
             assert question.parcels
@@ -115,7 +115,7 @@ def test_many_waiters_for_a_row_cost_the_messages_of_one() -> None:
         (row, _), *_ = await locks_of(cluster, (1, 1))
         await (holder := await cluster.session(2)).run("BEGIN", row)
         clients, asked = [await cluster.session(3) for _ in range(60)], []
-        cluster.hold(FOLLOW, when=asked.append)
+        cluster.hold(TRACE, when=asked.append)
         waits = [client.start(row) for client in clients]
         await until(lambda: len(cluster[1].store.coordinator.waits) == len(clients))
         await asyncio.sleep(2)

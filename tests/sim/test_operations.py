@@ -127,7 +127,7 @@ def test_a_setting_reaches_all_nodes_though_its_own_dies_before_it_has_told_them
 @pytest.mark.interpreted
 def test_a_build_that_reads_settings_only_when_told_is_noticed() -> None:
     with (
-        mutated(system_settings.follow_settings, "if before - known and", "if False and"),
+        mutated(system_settings.keep_settings_current, "if before - known and", "if False and"),
         pytest.raises(AssertionError),
     ):
         run_scene(a_setting_outlives_the_node_that_has_set_it)

@@ -163,7 +163,7 @@ class NodeAgent:
             book, directory = self.book, self._directory
             if not book.term:  # no controller has made it
                 return
-            state = self.version.following(book.cluster_version, book.proposed_version, book.age)
+            state = self.version.after_hearing(book.cluster_version, book.proposed_version, book.age)
             if state != self._written and directory is not None:
                 self._written = None
                 await self._blocking.run(lambda: directory.write_version(state))

@@ -258,7 +258,7 @@ class Node:
         elif founding.nodes:
             nodes = [(NodeId(node), address) for node, address in founding.nodes.items()]
             self.peering.learn(AddressBook(0, NodeId(0), nodes))
-        await self._address.follow(self.peering.book)
+        await self._address.find(self.peering.book)
         reloader.check()
         keyring = Keyring(local.key, self.peering.calls, self._keep_key, lambda: secrets.token_hex(32))
         self.admitting = AdmissionService(

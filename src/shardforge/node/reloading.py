@@ -42,9 +42,9 @@ class Reloader:
         self._clock = clock
         self._level = config.monitoring.log_level
         live.read_again = self.reload
-        live.listeners.append(self._follow_level)
+        live.listeners.append(self._apply_level)
 
-    def _follow_level(self) -> None:
+    def _apply_level(self) -> None:
         level = self._live.now.monitoring.log_level
         if level != self._level:  # otherwise SET log_level stays in force
             self._level = level

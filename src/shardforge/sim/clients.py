@@ -201,7 +201,7 @@ class Client:
             raise NetworkError("the connection was lost", "08006")
         return task.result()
 
-    async def follow(
+    async def read_at_follower(
         self,
         work: Callable[[Session], Awaitable[T]],
         level: str,

@@ -35,7 +35,7 @@ class Found(NamedTuple):
     onward: list[tuple[int, TxnId]]
 
 
-FOLLOW: Final = Method("deadlock.follow", list[TxnId], Found, seconds=0.5)
+TRACE: Final = Method("deadlock.follow", list[TxnId], Found, seconds=0.5)
 RESOLVE: Final = Method("deadlock.resolve", tuple[Edge, list[TxnId]], NOTHING, seconds=0.5)
 
 
@@ -46,7 +46,7 @@ class DeadlockSearch:
         self._live = coordinator.live
         self._waits = coordinator.waits
         self._membership = membership
-        membership.calls.answer(FOLLOW, self._on_follow)
+        membership.calls.answer(TRACE, self._on_trace)
         membership.calls.answer(RESOLVE, self._on_resolve)
 
     async def run(self) -> None:
@@ -117,15 +117,15 @@ class DeadlockSearch:
         waiters: dict[int, list[TxnId]] = {}
         for start, waiter in questions:
             waiters.setdefault(start, []).append(waiter)
-        return dict(zip(waiters, await asyncio.gather(*map(self._follow_at, waiters, waiters.values())), strict=True))
+        return dict(zip(waiters, await asyncio.gather(*map(self._trace_at, waiters, waiters.values())), strict=True))
 
-    async def _follow_at(self, start: int, waiters: list[TxnId]) -> Found:
+    async def _trace_at(self, start: int, waiters: list[TxnId]) -> Found:
         try:
-            return await self._membership.calls.to_process(start, FOLLOW, waiters)
+            return await self._membership.calls.to_process(start, TRACE, waiters)
         except DatabaseError:
             return Found([], [])
 
-    async def _on_follow(self, _sender: int, waiters: list[TxnId]) -> Found:
+    async def _on_trace(self, _sender: int, waiters: list[TxnId]) -> Found:
         found, reached = Found([], []), list(dict.fromkeys(waiters))
         seen = set(reached)
         blockers: dict[TxnId, None] = {}

@@ -58,15 +58,15 @@ def test_a_pin_for_an_earlier_proposal_does_not_count() -> None:
 
 
 def test_only_a_newer_book_takes_a_pin_back() -> None:
-    assert VersionState.at(OLDEST).following(OLDEST, NEWEST, (2, 50)) == PINNED
-    assert PINNED.following(OLDEST, 0, (1, 99)) == PINNED
-    assert PINNED.following(OLDEST, 0, (3, 1)) == VersionState.at(OLDEST)
+    assert VersionState.at(OLDEST).after_hearing(OLDEST, NEWEST, (2, 50)) == PINNED
+    assert PINNED.after_hearing(OLDEST, 0, (1, 99)) == PINNED
+    assert PINNED.after_hearing(OLDEST, 0, (3, 1)) == VersionState.at(OLDEST)
 
 
 def test_a_version_never_falls() -> None:
-    raised = PINNED.following(NEWEST, 0, (2, 51))
+    raised = PINNED.after_hearing(NEWEST, 0, (2, 51))
     assert raised == VersionState.at(NEWEST)
-    assert raised.following(OLDEST, 0, (9, 1)) == raised
+    assert raised.after_hearing(OLDEST, 0, (9, 1)) == raised
 
 
 def test_the_previous_release_joins_until_the_version_is_raised() -> None:

@@ -68,7 +68,7 @@ class AddressAnnouncer:
         """Announce this node whenever there is need; return when it is known to have left."""
         unheard = True
         while True:
-            await self._address.follow(self._peering.book)
+            await self._address.find(self._peering.book)
             if unheard or self._peering.unasked_seconds > UNASKED_SECONDS:
                 states = await self._announce()
                 unheard = not any(states)

@@ -35,7 +35,7 @@ class OwnAddress:
         if port == self.listening[1] and (named or is_wildcard(self.listening[0])):
             self._found = address
 
-    async def follow(self, book: AddressBook) -> None:
+    async def find(self, book: AddressBook) -> None:
         """Find the address by those of the members."""
         first = dict(book.nodes).get(self._machine or NodeId(0), "")
         if first in self._config.seeds and is_wildcard(self.listening[0]):  # a certificate may have only that name

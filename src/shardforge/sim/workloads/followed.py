@@ -66,9 +66,9 @@ class Followed:
                 await client.attempt(self._replace)
         elif chance < 0.9:
             level = client.random.choice(("bounded", "eventual"))
-            await client.follow(lambda s: self._watch(s, client, level), level)
+            await client.read_at_follower(lambda s: self._watch(s, client, level), level)
         else:
-            await client.follow(lambda s: self._watch_long(s, client), "bounded", seconds=15)
+            await client.read_at_follower(lambda s: self._watch_long(s, client), "bounded", seconds=15)
 
     async def _move(self, client: Client) -> None:
         source, target = client.random.sample(range(1, ACCOUNTS + 1), 2)

@@ -76,10 +76,10 @@ class StaleCatalog(CatalogStore):
         self._decoded: dict[bytes, tuple[int, Descriptor]] = {}
         """Decoded descriptors by key, so that a change of one table does not decode all others again."""
         self._decoded_statistics: dict[bytes, dict[TablePlace, TableStatistics]] = {}
-        self.follow(store.timestamp)
-        store.moved = self.follow
+        self.advance(store.timestamp)
+        store.moved = self.advance
 
-    def follow(self, timestamp: Timestamp) -> None:
+    def advance(self, timestamp: Timestamp) -> None:
         """Be as of `timestamp` from now on; the same snapshots stay when nothing was changed until then."""
         if self._changed(timestamp):
             known = self._decoded

@@ -70,7 +70,7 @@ class ColumnarCopy:
         """Whether an earlier run has left a copy."""
         self._directory = directory
         self.lacks_space = spill.lacks_space
-        self.following: dict[int, TableCopy] = {}
+        self.watched: dict[int, TableCopy] = {}
         self.stored: dict[int, Stored] = {}
         """The tables in the database, whether they follow or rest."""
         self.asked_at: dict[int, float] = {}
@@ -116,7 +116,7 @@ class ColumnarCopy:
             await cancel_all(self._preparing.values())
             for _ in range(QUERIES_MAX):
                 await held.enter_async_context(self._running)
-            for number in list(self.following):
+            for number in list(self.watched):
                 await self.rest(number)
             self._failed_at.clear()
             database, self._database, self.stored = self._database, None, {}
@@ -135,7 +135,7 @@ class ColumnarCopy:
 
     def rows_of(self, table: Table) -> int:
         """How many rows a table has, by its copy or by its statistics; 0: nobody knows."""
-        copy = self.following.get(number_of(table))
+        copy = self.watched.get(number_of(table))
         if copy is not None:
             return copy.rows
         return int(max(0, self._catalog.estimated_rows(table)))
@@ -148,7 +148,7 @@ class ColumnarCopy:
 
     def backlog(self, table: Table) -> int | None:
         """How many changes a query of the table has to fold in first; None: it cannot be read."""
-        copy = self.following.get(number_of(table))
+        copy = self.watched.get(number_of(table))
         if copy is None or copy.changes is None or not copy.holds(table) or self.damaged:
             return None
         return copy.changes.backlog
@@ -210,7 +210,7 @@ class ColumnarCopy:
         while True:
             copy = TableCopy(table, absent)
             try:
-                await self._follow(database, copy, since if by_worker else None, snapshot)
+                await self._watch(database, copy, since if by_worker else None, snapshot)
                 break
             except ForeignRowsError:
                 log.info("the columns of table %s were made of other rows, and are made anew", table.name)
@@ -222,7 +222,7 @@ class ColumnarCopy:
         done = "were compared with their columns" if since and by_worker else "were copied to columns"
         log.info("%d rows of table %s %s in %.1f s", copy.rows, table.name, done, self.now() - began)
 
-    async def _follow(
+    async def _watch(
         self, database: Database, copy: TableCopy, since: Timestamp | None, snapshot: Timestamp | None
     ) -> None:
         """Fill a table, and follow its changes from there on. `since`: see `Filling.by_worker`; None: by the node."""
@@ -246,7 +246,7 @@ class ColumnarCopy:
         except BaseException:
             changes.close()
             raise
-        self.following[number] = copy
+        self.watched[number] = copy
 
     async def _while_defined(self, copy: TableCopy) -> Timestamp:
         """A timestamp for work that holds no lock on the table. Raises NotCopiedError if it is defined otherwise."""
@@ -261,7 +261,7 @@ class ColumnarCopy:
     async def catch_up(self, number: int) -> bool:
         """Fold in what has changed. False: the table rests instead."""
         async with self._lock(number):
-            copy, database = self.following.get(number), self._database
+            copy, database = self.watched.get(number), self._database
             if copy is None or database is None:
                 return False
             try:
@@ -271,7 +271,7 @@ class ColumnarCopy:
                     raise
                 log.debug("the columns of table %s rest: %s", copy.table.name, logged(error))
                 self._release(number)
-            return number in self.following
+            return number in self.watched
 
     async def _fold(self, database: Database, copy: TableCopy, at: Timestamp, *, any_number: bool = False) -> Timestamp:
         """Bring a table of the copy to a timestamp, unless it is there or further: where it is then."""
@@ -302,7 +302,7 @@ class ColumnarCopy:
             self._release(number)
 
     def _release(self, number: int) -> None:
-        copy = self.following.pop(number, None)
+        copy = self.watched.pop(number, None)
         if copy is not None and copy.changes is not None:
             copy.changes.close()
             copy.changes = None
@@ -349,7 +349,7 @@ class ColumnarCopy:
                 await locks.enter_async_context(self._lock(number_of(table)))
                 if self.backlog(table) is None:
                     raise NotCopiedError("a table that is not in the copy yet")
-                copies.append(self.following[number_of(table)])
+                copies.append(self.watched[number_of(table)])
             database = self._database
             assert database is not None, "its tables follow"
             view, overlays = await viewer(), []

@@ -108,7 +108,7 @@ class Keeper:
         """Fold the tables, or let them rest: each that follows costs every commit a moment."""
         copy = self._copy
         await self._drop_outdated()
-        for number, one in list(copy.following.items()):
+        for number, one in list(copy.watched.items()):
             backlog = copy.backlog(one.table)
             if copy.now() - copy.asked_at.get(number, -ASKED_SECONDS) < ASKED_SECONDS:
                 if backlog is None or not await copy.catch_up(number):

@@ -38,7 +38,7 @@ from shardforge.sql.ddl.names import (
 from shardforge.sql.ddl.privileges.large_objects import own_large_object
 from shardforge.sql.ddl.privileges.policies import rename_policy
 from shardforge.sql.ddl.privileges.roles import rename_role
-from shardforge.sql.ddl.replication.following import retext_row_filters
+from shardforge.sql.ddl.replication.dependents import retext_row_filters
 from shardforge.sql.ddl.routines.functions import move_routine, own_routine, rename_routine
 from shardforge.sql.ddl.routines.operators import own_operator
 from shardforge.sql.ddl.routines.triggers import rename_trigger

@@ -16,7 +16,7 @@ from shardforge.sql.ddl import database_locales
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.database_copies import copy_database
 from shardforge.sql.ddl.names import checked_name, database_named
-from shardforge.sql.ddl.replication.following import check_no_slots
+from shardforge.sql.ddl.replication.dependents import check_no_slots
 from shardforge.sql.ddl.session_defaults import settings_from
 from shardforge.sql.parse.options import options_by_name
 

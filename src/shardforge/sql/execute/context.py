@@ -142,7 +142,7 @@ class ExecContext:
         while due_now := self.deferral.take(everything=everything):
             run = Run(self, ())
             run.redefined = None if self.session is None else self.session.overlay
-            await run.follow(due_now)
+            await run.work_off(due_now)
 
     def transaction_ended(self) -> None:
         """Forget the transaction and what was deferred in it."""
@@ -202,8 +202,8 @@ class Run:
         "eval",
         "exec",
         "failed",
-        "following",
         "has_seen",
+        "in_after_work",
         "memo",
         "memory",
         "outer",
@@ -256,7 +256,7 @@ class Run:
         """Which of the rows being inserted the error is about."""
         self.after: list[Pending] = []
         """Checks, actions of foreign keys and triggers that wait until the statement has made its changes."""
-        self.following = False
+        self.in_after_work = False
         """Whether it has made them, and that work is being done."""
         self.redefined: CatalogSnapshot | None = None
         """The catalog, where deferred work is done in a transaction whose DDL may have changed its tables."""
@@ -305,13 +305,13 @@ class Run:
         deferral = self.exec.deferral
         while self.after:
             queued, self.after = self.after, []
-            await self.follow([pending for pending in each(queued) if not deferral.defers(pending)])
+            await self.work_off([pending for pending in each(queued) if not deferral.defers(pending)])
             free_later(queued)
 
-    async def follow(self, queued: list[Pending]) -> None:
+    async def work_off(self, queued: list[Pending]) -> None:
         """Do work that has waited. Each part sees all that was written before it."""
         transaction = self.transaction
-        self.following = True
+        self.in_after_work = True
         if queued and transaction.isolation is Isolation.READ_COMMITTED:
             transaction.begin_statement()  # a view that is newer than the locks which led to this work
         if queued and self.redefined is None and not self.exec.coordinator.is_alone:

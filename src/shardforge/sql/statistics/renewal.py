@@ -168,10 +168,10 @@ class Renewer:
         """Some process has committed definitions or statistics."""
         for change in revision.changes:
             if change.kind == "relation":
-                self._follow((change.database_id, change.id))
+                self._track((change.database_id, change.id))
         for place in revision.statistics if revision.analyzed and self._reports.sums else ():
             self._unstored.pop(place, None)
-            self._follow(place)
+            self._track(place)
             if (watch := self._watches.get(place)) is not None:
                 tally = self._changes.of(watch.number)
                 tally.sampled, tally.analyses = watch.offered, tally.analyses + 1
@@ -182,7 +182,7 @@ class Renewer:
             for number in self._changes.tallies.keys() - self._places.keys():
                 self._changes.forget(number)
 
-    def _follow(self, place: TablePlace) -> None:
+    def _track(self, place: TablePlace) -> None:
         """Watch a table as it is now, and let go of what belongs to a storage that has gone."""
         table, watch = self._table(place), self._watches.get(place)
         if watch is not None and (table is None or storage_number(table) != watch.number):
@@ -233,7 +233,7 @@ class Renewer:
         """Report changes, and renew whenever this process is the controller, until cancelled."""
         self._store.services.leaders.listen(self._changes)
         try:
-            await preemptible(self._follow_all())
+            await preemptible(self._track_all())
             self._store.while_controller(partial(self._control, summarize))
             await self._reports.run()
         finally:
@@ -247,7 +247,7 @@ class Renewer:
         self._watches.clear()  # an earlier controller has had the changes since they were made
         self._places.clear()
         try:
-            await preemptible(self._follow_all())
+            await preemptible(self._track_all())
             await self._rounds(summarize)
         finally:
             self._reports.sums = False
@@ -263,12 +263,12 @@ class Renewer:
             await self._clock.sleep(ROUND_SECONDS)
             await preemptible(self._round(summarize))
 
-    async def _follow_all(self) -> None:
+    async def _track_all(self) -> None:
         places = list(self._catalog.statistics)
         for database in self._catalog.databases():
             places += [(database.id, table.id) for table in self._catalog.current(database.name).tables()]
         for place in each(places):
-            self._follow(place)
+            self._track(place)
 
     async def _round(self, summarize: Summarize) -> None:
         owed, flushed = 0.0, self._now()
@@ -407,7 +407,7 @@ class Renewer:
             return
         for place in written:
             self._unstored.pop(place, None)
-            self._follow(place)  # DDL may have come during the commit
+            self._track(place)  # DDL may have come during the commit
 
     async def _write(self, transaction: Transaction) -> Renewals:
         """Write the statistics whose rows no ANALYZE has locked."""

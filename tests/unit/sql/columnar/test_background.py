@@ -88,7 +88,7 @@ def test_rows_answer_while_the_table_is_being_copied(monkeypatch):
         assert node.telemetry.columnar_queries_total == 0
         await run(session, "DELETE FROM sale WHERE id < 10")
         may_go_on.set()
-        await until(lambda: node.instance.columnar.copy.following)
+        await until(lambda: node.instance.columnar.copy.watched)
         await columns_agree(node, session)
 
     monkeypatch.setattr(filling.Filling, "by_worker", held)
@@ -105,12 +105,12 @@ def test_a_large_table_is_copied_unasked_and_rests_when_much_changes(monkeypatch
     async def test(node, session):
         copy = node.instance.columnar.copy
         await doing(*LOAD, "CREATE TABLE small AS SELECT 1 id")(node, session)
-        await until(lambda: copy.following)
+        await until(lambda: copy.watched)
         async with between_folds:  # a fold that has not heard of the changes yet would take them in
-            tables = [one.table for one in copy.following.values()]
+            tables = [one.table for one in copy.watched.values()]
             await run(session, "UPDATE sale SET amount = 0 WHERE id <= 1500")
             await until(lambda: all(copy.backlog(table) not in range(keeper.UNASKED_CHANGES + 1) for table in tables))
-        await until(lambda: not copy.following)
+        await until(lambda: not copy.watched)
         assert inserted == [ROWS]
         await columns_agree(node, session)
         assert inserted == [ROWS, 1500]
@@ -127,8 +127,8 @@ def test_an_idle_node_draws_no_timestamp_for_the_copy(monkeypatch):
     async def test(node, session):
         await doing(*LOAD, REPORT, "DELETE FROM sale WHERE id = 1")(node, session)
         copy, committed = node.instance.columnar.copy, node.instance.store.oracle.last
-        await until(lambda: [one.rows for one in copy.following.values()] == [ROWS - 1])
-        copy.lacks_space = lambda: ticks.extend(one.changes.since for one in copy.following.values())
+        await until(lambda: [one.rows for one in copy.watched.values()] == [ROWS - 1])
+        copy.lacks_space = lambda: ticks.extend(one.changes.since for one in copy.watched.values())
         # Statistics may still be committed, but then the position rests.
         await until(lambda: len(ticks) > 10 and len(set(ticks[-8:])) == 1)
         assert ticks[-1] >= committed, "no garbage is kept for it"

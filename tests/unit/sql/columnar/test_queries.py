@@ -314,9 +314,9 @@ async def test_values_that_duckdb_cannot_hold_are_left_to_rows(node, session):
     before = node.telemetry.columnar_queries_total
     assert await run(session, "SELECT count(*), count(DISTINCT note) FROM sale") == [(ROWS, 13)]
     assert node.telemetry.columnar_queries_total == before + 1, "the other columns are still there"
-    copies_made = list(node.instance.columnar.copy.following.values())
+    copies_made = list(node.instance.columnar.copy.watched.values())
     await run(session, "SELECT count(DISTINCT note) FROM sale")
-    assert list(node.instance.columnar.copy.following.values()) == copies_made, "and are not copied for each query"
+    assert list(node.instance.columnar.copy.watched.values()) == copies_made, "and are not copied for each query"
 
 
 @given_by(on_node)

@@ -45,7 +45,7 @@ from shardforge.sql.ddl.names import (
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.privileges.policies import drop_policy
-from shardforge.sql.ddl.replication.following import check_no_slots, unpublish
+from shardforge.sql.ddl.replication.dependents import check_no_slots, unpublish
 from shardforge.sql.ddl.routines.functions import find_routine
 from shardforge.sql.ddl.routines.operators import drop_operators
 from shardforge.sql.ddl.routines.triggers import drop_trigger

@@ -30,7 +30,7 @@ from shardforge.sql.ddl.drop.dependencies import describe
 from shardforge.sql.ddl.indexes.create_index import require_class
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
 from shardforge.sql.ddl.privileges.policies import check_no_policy
-from shardforge.sql.ddl.replication.following import check_not_filtered
+from shardforge.sql.ddl.replication.dependents import check_not_filtered
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import column_collation

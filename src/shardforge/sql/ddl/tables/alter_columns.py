@@ -30,7 +30,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.dependencies import Dependents, describe
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
 from shardforge.sql.ddl.drop.statements import remove
-from shardforge.sql.ddl.replication.following import naming_column
+from shardforge.sql.ddl.replication.dependents import naming_column
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_foreign_key, add_key

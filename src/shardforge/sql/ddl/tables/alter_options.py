@@ -17,7 +17,7 @@ from shardforge.sql.ddl.backfill.rewrite import rewrite
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import refuse_virtual
 from shardforge.sql.ddl.names import schema_of
-from shardforge.sql.ddl.replication.following import naming
+from shardforge.sql.ddl.replication.dependents import naming
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import check_shard_key
 from shardforge.sql.ddl.tables.storage_options import changed_options, kept, named_options, sharding_of

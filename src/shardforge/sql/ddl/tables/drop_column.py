@@ -13,7 +13,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.drop_index import remove_index
 from shardforge.sql.ddl.indexes.statistics import drop_statistics_with
-from shardforge.sql.ddl.replication.following import naming_column, unpublish
+from shardforge.sql.ddl.replication.dependents import naming_column, unpublish
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow

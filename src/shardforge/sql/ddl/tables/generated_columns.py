@@ -14,7 +14,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import Evaluate, evaluator, verify_rules_of
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.replication.following import naming_column
+from shardforge.sql.ddl.replication.dependents import naming_column
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_column_type import verify_keys_over
 

@@ -144,7 +144,7 @@ class _Reference:
 
     def _may_be_pending(self, run: Run) -> bool:
         """Whether a check may wait for the end of a statement that has changed the same row before."""
-        return self.key.validated and (run.following or run.transaction.writes.is_nested)
+        return self.key.validated and (run.in_after_work or run.transaction.writes.is_nested)
 
     async def _check(self, wanted: Wanted, run: Run) -> None:
         if run.redefined is None:

@@ -82,7 +82,7 @@ class Incoming:
             return None
         return Lost(values, replacement)
 
-    def follows_each(self, changes: Sequence[Changed]) -> bool:
+    def acts_on_each(self, changes: Sequence[Changed]) -> bool:
         """Whether the rows can be followed one by one.
 
         They cannot when one has taken over another's key: its referring rows would be changed twice.

@@ -44,11 +44,11 @@ class EncodedInsert:
         self._indexes = [index for index in target.writer.indexes if not index.index.plain]
         self._ruled = target.rules.looks_at_values
         self._numbered = target.writer.key_columns[-1] == ROWID_COLUMN
-        self._followed = target.is_followed
+        self._has_after_work = target.has_after_work
 
     def _values(self, portion: Portion, run: Run) -> list[Row]:
         """The rows' values, if anything wants them. Raises: 23514; `run.failed` is then the offset of the row."""
-        if not (self._ruled or self._followed or self._indexes):
+        if not (self._ruled or self._has_after_work or self._indexes):
             return []
         values = list(map(self._target.writer.decode, portion.rows))
         if self._ruled:
@@ -78,7 +78,9 @@ class EncodedInsert:
             await run.transaction.load(keys + [key for entries in plain for key, _ in entries], self._source)
         run.put_all(new.writes)
         run.exec.usage.of(target.table.id).inserted += len(keys)
-        if self._followed:
-            await target.follow(INSERT, [Changed(key, None, row) for key, row in zip(keys, values, strict=True)], run)
+        if self._has_after_work:
+            await target.queue_after(
+                INSERT, [Changed(key, None, row) for key, row in zip(keys, values, strict=True)], run
+            )
             if target.triggers is not None:
                 target.triggers.capture(INSERT, run, new=values)

@@ -135,7 +135,7 @@ class RowMaker:
     def one_row(self, values: Sequence[tree.Expression], returning: Returning | None) -> OneRow | None:
         """The way of one row of VALUES, when nothing follows from it and nothing may wait."""
         target = self._target
-        if self._default_may_wait or target.is_followed or not has_plain_entries(target.writer.indexes):
+        if self._default_may_wait or target.has_after_work or not has_plain_entries(target.writer.indexes):
             return None
         if returning is not None and returning.single is None:
             return None

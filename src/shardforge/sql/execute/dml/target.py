@@ -82,8 +82,8 @@ class Target:
             self.journal.insert(keys, map(self.writer.encode, rows), run)
         for some in parts(new.writes):  # rows may have thousands of entries
             run.put_all(some)
-        if self.is_followed:
-            await self.follow(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
+        if self.has_after_work:
+            await self.queue_after(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
         return keys
 
     async def claim(self, unique: list[bytes], rows: Iterable[Row], run: Run, *, numbered: bool) -> None:
@@ -199,8 +199,8 @@ class Target:
                     await run.changed()
         else:
             await self._move(changes, touched, run)
-        if self.is_followed:
-            await self.follow(UPDATE, changes, run, affected)
+        if self.has_after_work:
+            await self.queue_after(UPDATE, changes, run, affected)
 
     def _check_identity(self, action: str) -> None:
         """The planner checks the table that a statement names; this is for those that foreign keys lead to."""
@@ -301,8 +301,8 @@ class Target:
     async def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """Remove locked rows."""
         await self._remove(changes, run)
-        if self.is_followed:
-            await self.follow(DELETE, changes, run)
+        if self.has_after_work:
+            await self.queue_after(DELETE, changes, run)
 
     async def move_out(self, change: Changed, run: Run) -> None:
         """Remove a row that goes to another partition. Only the foreign keys to this very partition lose it."""
@@ -348,11 +348,11 @@ class Target:
         return await self.triggers.before(operation, old, new, run, columns, self.rules.fits)
 
     @property
-    def is_followed(self) -> bool:
+    def has_after_work(self) -> bool:
         """Whether a change may leave work for the end of the statement."""
         return self.keys.any or self.deferrable.any or self.triggers is not None
 
-    async def follow(
+    async def queue_after(
         self, operation: str, changes: Sequence[Changed], run: Run, affected: Affected | None = None
     ) -> None:
         """Queue that work for rows that were written: row by row where triggers see the order, else for all at once."""
@@ -364,7 +364,7 @@ class Target:
         if len(changes) == 1 or not (triggers or rivals or any(one.child.fires for one in incoming)):
             await self._queue(operation, changes, run, incoming, triggers, alone=bool(triggers))
             return
-        apart = [one for one in incoming if one.follows_each(changes)]
+        apart = [one for one in incoming if one.acts_on_each(changes)]
         for one in incoming:
             if one not in apart:
                 one.lose(changes, run)

@@ -66,8 +66,8 @@ class ClusterChannels(Channels):
         self._membership = membership
         self._peers: dict[int, _Peer] = {}
         self._links: Links[Message] = Links(membership, NOTIFY, BATCH_MAX, self._receive)
-        self._follow_roster()
-        membership.listeners.append(self._follow_roster)
+        self._on_roster()
+        membership.listeners.append(self._on_roster)
 
     def announce(self, database: str, channel: str, *, on: bool) -> None:
         """See `Channels`."""
@@ -101,7 +101,7 @@ class ClusterChannels(Channels):
                 if deliveries := self.announced():
                     await asyncio.wait(deliveries, timeout=GOODBYE_SECONDS)
         finally:
-            self._membership.listeners.remove(self._follow_roster)
+            self._membership.listeners.remove(self._on_roster)
             await self._links.close()
 
     def _staying(self) -> list[int]:
@@ -110,7 +110,7 @@ class ClusterChannels(Channels):
     def _deliveries(self, starts: Iterable[int]) -> Deliveries:
         return [delivery for delivery in map(self._links.delivery, starts) if delivery is not None]
 
-    def _follow_roster(self) -> None:
+    def _on_roster(self) -> None:
         roster = self._membership.roster
         gone = [self._peers.pop(start) for start in list(self._peers) if start not in roster]
         if not all(peer.left for peer in gone):

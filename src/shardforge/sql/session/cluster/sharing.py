@@ -7,7 +7,7 @@ from functools import partial
 from shardforge.sql.session.cluster import activity, backends, lock_view, statements
 from shardforge.sql.session.cluster.advisory_client import AdvisoryClient
 from shardforge.sql.session.cluster.notifications import ClusterChannels
-from shardforge.sql.session.cluster.system_settings import RELOAD, follow_settings
+from shardforge.sql.session.cluster.system_settings import RELOAD, keep_settings_current
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.replication.slots import SENDING, keep_slots
 from shardforge.sql.session.subscriptions.pauses import PAUSE
@@ -26,7 +26,7 @@ def share(instance: Instance, store: Store) -> None:
     instance.deadlocks = DeadlockSearch(store.coordinator, membership)
     _ = instance.spawn(instance.deadlocks.run())
     store.while_controller(partial(instance.advisory.control, store))
-    follow_settings(instance, membership)
+    keep_settings_current(instance, membership)
     store.while_controller(partial(keep_slots, instance))
     others = RELOAD, SENDING, RECEIVING, PAUSE, EXPORTER
     for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, *others):

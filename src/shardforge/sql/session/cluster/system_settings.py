@@ -45,7 +45,7 @@ async def read_settings(instance: Instance) -> None:
         instance.live.alter(stored.version, stored.settings)
 
 
-def follow_settings(instance: Instance, membership: Membership) -> None:
+def keep_settings_current(instance: Instance, membership: Membership) -> None:
     """Keep this process's copy up to date, until its membership ends."""
     known = set(membership.roster)
 

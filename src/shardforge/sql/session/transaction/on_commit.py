@@ -11,7 +11,7 @@ from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import empty_at_commit, execute_ddl
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.replication.following import note_refilled
+from shardforge.sql.ddl.replication.dependents import note_refilled
 from shardforge.sql.parse import parse
 from shardforge.sql.session import temporary
 from shardforge.sql.session.commands.ddl_context import SessionDdl

@@ -21,7 +21,7 @@ class TransactionTimer:
         self._alarm: asyncio.TimerHandle | None = None
         self.terminate: Callable[[TransactionError], None] | None = None
         """Ends the session of a client. The node's own sessions have no limit."""
-        session.settings.on_transaction_timeout = self._follow_setting
+        session.settings.on_transaction_timeout = self._apply_setting
 
     def restart(self) -> None:
         """Count from now on."""
@@ -36,7 +36,7 @@ class TransactionTimer:
             self._alarm.cancel()
             self._alarm = None
 
-    def _follow_setting(self) -> None:
+    def _apply_setting(self) -> None:
         """As in PostgreSQL, SET switches the clock on or off, but does not move an alarm."""
         if self._alarm is None or not self._session.settings.transaction_timeout_ms:
             self.restart()
