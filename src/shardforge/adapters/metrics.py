@@ -52,7 +52,7 @@ def _samples(value: Any) -> tuple[Sequence[str], Iterable[tuple[Sequence[str], f
 
 
 class NodeCollector(Collector):
-    """Turns a node's figures into metric families. Counters of groups and store end in `_total`; the rest are gauges.
+    """Turns a node's metrics into metric families. Counters of groups and store end in `_total`; the rest are gauges.
 
     A figure whose value is a mapping becomes one sample a shard.
     """
@@ -162,7 +162,7 @@ def _registry(telemetry: Telemetry, store: StoreMetrics) -> CollectorRegistry:
 
 
 def metrics_text(telemetry: Telemetry, store: StoreMetrics) -> str:
-    """The node's figures as Prometheus reads them."""
+    """The node's metrics as Prometheus reads them."""
     return generate_latest(_registry(telemetry, store)).decode()
 
 

@@ -135,7 +135,7 @@ class Client:
         return found
 
     def metrics(self, *, timeout: float | None = None) -> str:
-        """The node's figures as Prometheus reads them. Raises DatabaseError."""
+        """The node's metrics as Prometheus reads them. Raises DatabaseError."""
         return str(self._call("GetMetrics", pb.GetMetricsRequest(), timeout).text)
 
     def leave(self, node: int, *, timeout: float | None = None) -> None:
@@ -254,7 +254,7 @@ class AsyncClient:
         return found
 
     async def metrics(self, *, timeout: float | None = None) -> str:
-        """The node's figures as Prometheus reads them. Raises DatabaseError."""
+        """The node's metrics as Prometheus reads them. Raises DatabaseError."""
         return str((await self.call("GetMetrics", pb.GetMetricsRequest(), timeout)).text)
 
     async def leave(self, node: int, *, timeout: float | None = None) -> None:

@@ -1,6 +1,6 @@
 """How much shards and processes are used: the nodes' measurements, and the controller's smoothed memory of them.
 
-A shard's figures outlive a change of its leader, which has measured nothing at first.
+A shard's metrics outlive a change of its leader, which has measured nothing at first.
 PURE: the caller tells the time.
 """
 
@@ -18,7 +18,7 @@ LOAD_MIN = 50.0
 """Fewer requests a second are not what keeps a process busy, and make nobody a shard's user."""
 SMOOTHING_SECONDS = 3.0
 STEADY_SHARE = 0.25
-"""The load is steady while its measurements are within this share of its smoothed figures."""
+"""The load is steady while its measurements are within this share of its smoothed metrics."""
 USER_SECONDS = 30.0
 """A node becomes a shard's user by sending most of its requests for so long."""
 
@@ -42,7 +42,7 @@ class ShardUse(NamedTuple):
 
 
 class Usage:
-    """The controller's figures."""
+    """The controller's metrics."""
 
     def __init__(self, now: float) -> None:
         self.processes: dict[NodeId, ProcessUse] = {}
@@ -55,7 +55,7 @@ class Usage:
     def note(
         self, processes: Mapping[NodeId, ProcessUse], shards: Mapping[ShardId, ShardUse | None], now: float
     ) -> None:
-        """Take in the latest measurements. A shard that has none keeps its figures."""
+        """Take in the latest measurements. A shard that has none keeps its metrics."""
         pull, self._now = 1 - math.exp((self._now - now) / SMOOTHING_SECONDS), now
 
         def smooth(old: float, new: float) -> float:

@@ -13,7 +13,7 @@ WINDOW_NS = 900_000_000
 
 
 class Meter:
-    """The figures of the last window of time. A window ends with the first report after its length."""
+    """The metrics of the last window of time. A window ends with the first report after its length."""
 
     def __init__(self, node: NodeId, clock: Clock) -> None:
         self.process = ProcessUse()
@@ -25,7 +25,7 @@ class Meter:
         self._loads: Mapping[ShardId, RequestRate] = {}
 
     def read(self, loads: Mapping[ShardId, RequestRate]) -> None:
-        """Bring the figures up to date with the loads of the shards that are led here."""
+        """Bring the metrics up to date with the loads of the shards that are led here."""
         lasting = {shard: load for shard, load in loads.items() if self._loads.get(shard) is load}
         passed = self._clock.monotonic_ns() - self._since
         if passed < WINDOW_NS:

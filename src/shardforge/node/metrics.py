@@ -62,7 +62,7 @@ def asked_of(loop: asyncio.AbstractEventLoop, read: Callable[[], MetricValues]) 
             return asked.result(PATIENCE_SECONDS)
         except TookTooLong:
             asked.cancel()
-            log.warning("the figures for monitoring were not had in %.0f s", PATIENCE_SECONDS)
+            log.warning("the metrics for monitoring were not had in %.0f s", PATIENCE_SECONDS)
             return {}
 
     return ask

@@ -42,8 +42,8 @@ class Monitoring:
         from shardforge.server.web.site import Site
 
         others = siblings.metrics_ports if siblings and not node.machine else None
-        figures = asked_of(asyncio.get_running_loop(), node.metrics)
-        self.site = site = Site(gateway, Exposition(node.telemetry, figures, lambda: node.id, host, others).render)
+        metrics = asked_of(asyncio.get_running_loop(), node.metrics)
+        self.site = site = Site(gateway, Exposition(node.telemetry, metrics, lambda: node.id, host, others).render)
         try:
             await site.listen(host, min(sql_port + AUTO_OFFSET, PORT_MAX) if port == AUTO_PORT else port)
         except NetworkError:

@@ -363,11 +363,11 @@ class Node:
     def _store_metrics(self) -> MetricValues:
         if self.lifecycle is None or self._reloader is None:
             return {}
-        own = {**self._reloader.figures(), "ready": int(self.sessions.ready)}
+        own = {**self._reloader.metrics(), "ready": int(self.sessions.ready)}
         stored = {} if self.store is None else self.store.metrics()
         return {
             **own,
-            **self.lifecycle.stale_reads.figures(),
+            **self.lifecycle.stale_reads.metrics(),
             **stored,
             **replication_metrics(self.lifecycle.incarnation),
         }

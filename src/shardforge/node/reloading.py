@@ -88,7 +88,7 @@ class Reloader:
         self.check()
         return True
 
-    def figures(self) -> dict[str, int | Labelled]:
+    def metrics(self) -> dict[str, int | Labelled]:
         """Metrics for monitoring."""
         ends: dict[tuple[str, ...], float] = {
             (key,): end.timestamp() for key, end in self.certificates.expiries.items()

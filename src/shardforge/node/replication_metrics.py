@@ -16,7 +16,7 @@ _NAMES: Final = {
     "subscription": ("subscription_enabled", "subscription_errors_total", "subscription_lag_seconds"),
 }
 
-Figures: TypeAlias = tuple[tuple[str, str], dict[str, float]]
+Sample: TypeAlias = tuple[tuple[str, str], dict[str, float]]
 """The database and the name of a slot or a subscription, and its values."""
 
 
@@ -31,7 +31,7 @@ def replication_metrics(incarnation: Incarnation | None) -> dict[str, Labelled]:
     return metrics
 
 
-def _slots(instance: Instance) -> Iterator[Figures]:
+def _slots(instance: Instance) -> Iterator[Sample]:
     databases = {database.id: database.name for database in instance.catalog.databases()}
     limit = instance.config.replication.slot_keep_sec
     for slot, behind, active in instance.slot_states:
@@ -43,7 +43,7 @@ def _slots(instance: Instance) -> Iterator[Figures]:
         yield (databases.get(slot.database, ""), slot.name), values
 
 
-def _subscriptions(instance: Instance) -> Iterator[Figures]:
+def _subscriptions(instance: Instance) -> Iterator[Sample]:
     for database in instance.catalog.databases():
         for found in instance.catalog.current(database.name).objects:
             if isinstance(found, Subscription):

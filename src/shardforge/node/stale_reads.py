@@ -121,7 +121,7 @@ class StaleReads:
             reason = TransactionError(f"terminating connection because {why}", "57P01", hint="Connect again.")
             await self._end_sessions(instance, reason)
 
-    def figures(self) -> dict[str, int | float]:
+    def metrics(self) -> dict[str, int | float]:
         """Metrics for monitoring; none before there was a session."""
         instance, store = self.instance, self._store
         if instance is None or store is None:

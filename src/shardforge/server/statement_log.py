@@ -1,4 +1,4 @@
-"""The metrics, the figures and the log of statements, whichever protocol they came by."""
+"""The metrics, the tallies and the log of statements, whichever protocol they came by."""
 
 from __future__ import annotations
 

@@ -84,8 +84,8 @@ class Compactor:
         idle, self._applied = self._applied == self._machine.applied, self._machine.applied
         if not self._removed or self.busy or self._clock.monotonic_ns() < self._rest_until_ns:
             return
-        figures = self._machine.statistics()
-        much = 2 * self._removed > figures.get("keys_estimate", 0) and figures.get("sst_bytes", 0) > WORTHWHILE_BYTES
+        metrics = self._machine.statistics()
+        much = 2 * self._removed > metrics.get("keys_estimate", 0) and metrics.get("sst_bytes", 0) > WORTHWHILE_BYTES
         if much or lacks_space or (idle and self._removed >= MANY_KEYS):
             self.want([(low, high + b"\x00") for low, high in self._removed_spans.values()])
             self._removed, self._removed_spans = 0, {}

@@ -83,7 +83,7 @@ class Sample(NamedTuple):
 
 @dataclass(slots=True)
 class Telemetry:
-    """One node's figures."""
+    """One node's metrics."""
 
     connections: int = 0
     connections_total: int = 0

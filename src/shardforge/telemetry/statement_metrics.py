@@ -1,4 +1,4 @@
-"""The figures of statements, as processes send them to each other.
+"""The metrics of statements, as processes send them to each other.
 
 This module is not compiled: mypyc drops the types of nested tuples, by which messages are read.
 """
@@ -17,7 +17,7 @@ class Identity(NamedTuple):
     query_id: int
 
 
-class Figures(NamedTuple):
+class StatementMetrics(NamedTuple):
     """What is known of the runs of one statement. Times are in seconds."""
 
     identity: Identity
@@ -37,10 +37,10 @@ class Figures(NamedTuple):
         return float(max(0.0, self.squares / self.calls - mean * mean) ** 0.5)
 
 
-def summed(figures: Iterable[Figures]) -> list[Figures]:
-    """One sum for each statement, of the figures of several processes."""
-    found: dict[Identity, Figures] = {}
-    for one in figures:
+def summed(metrics: Iterable[StatementMetrics]) -> list[StatementMetrics]:
+    """One sum for each statement, of the metrics of several processes."""
+    found: dict[Identity, StatementMetrics] = {}
+    for one in metrics:
         before = found.get(one.identity)
         if before is not None:
             found[one.identity] = before._replace(

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from shardforge.telemetry.statement_metrics import Figures, Identity
+from shardforge.telemetry.statement_metrics import Identity, StatementMetrics
 
 STATEMENTS_MAX: Final = 5000
 _KEPT_SHARE: Final = 0.95
@@ -48,10 +48,10 @@ class Tally:
         self.total += seconds
         self.squares += seconds * seconds
 
-    def figures(self) -> Figures:
+    def metrics(self) -> StatementMetrics:
         """The count as of now."""
         times = self.total, self.squares, self.least, self.most
-        return Figures(self.identity, self.text, self.search_path, self.calls, self.rows, *times)
+        return StatementMetrics(self.identity, self.text, self.search_path, self.calls, self.rows, *times)
 
 
 class StatementTable:

@@ -25,7 +25,7 @@ from shardforge.sql.session.cluster.statements import Statements
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
-from shardforge.telemetry.statement_metrics import Figures, Identity
+from shardforge.telemetry.statement_metrics import Identity, StatementMetrics
 from shardforge.txn.store import Store
 
 T = TypeVar("T")
@@ -156,7 +156,7 @@ async def _awaited(work: Awaitable[T]) -> T:
     return await work
 
 
-async def _watched_statements(session: Session) -> list[Figures]:
+async def _watched_statements(session: Session) -> list[StatementMetrics]:
     return [one for one in (await session.statements.counted(session.may_watch)).statements if one.identity.query_id]
 
 

@@ -21,18 +21,18 @@ def pg_stat_database(ctx: VirtualContext) -> Iterator[Record]:
     """Sessions, transactions and rows of each database. Nothing is written to temporary files."""
     connected = Counter(session.database for session in ctx.activity())
     for database in ctx.snapshot.databases():
-        figures = ctx.database_metrics(database.name)
+        metrics = ctx.database_metrics(database.name)
         yield {
             "datid": database.id,
             "datname": database.name,
             "numbackends": connected[database.name],
-            "xact_commit": figures.committed,
-            "xact_rollback": figures.rolled_back,
-            "tup_returned": figures.rows_read,
-            "tup_fetched": figures.rows_read,
-            "tup_inserted": figures.inserted,
-            "tup_updated": figures.updated,
-            "tup_deleted": figures.deleted,
+            "xact_commit": metrics.committed,
+            "xact_rollback": metrics.rolled_back,
+            "tup_returned": metrics.rows_read,
+            "tup_fetched": metrics.rows_read,
+            "tup_inserted": metrics.inserted,
+            "tup_updated": metrics.updated,
+            "tup_deleted": metrics.deleted,
             "conflicts": 0,
             "parallel_workers_to_launch": 0,
             "parallel_workers_launched": 0,
@@ -57,24 +57,24 @@ def pg_stat_database_conflicts(ctx: VirtualContext) -> Iterator[Record]:
 def pg_stat_tables(ctx: VirtualContext) -> Iterator[Record]:
     """Scans, changes and rows of each table. Old versions are removed by themselves, without VACUUM."""
     for table in ctx.snapshot.tables():
-        figures = ctx.table_metrics(table)
+        metrics = ctx.table_metrics(table)
         samples = ctx.analysis_metrics(table)
         used = [ctx.index_scans(index) for index in table.indexes]
         yield {
             "relid": table.id,
             "schemaname": schema_name(ctx, table.schema_id),
             "relname": table.name,
-            "seq_scan": figures.scans,
-            "seq_tup_read": figures.rows_scanned,
+            "seq_scan": metrics.scans,
+            "seq_tup_read": metrics.rows_scanned,
             "idx_scan": sum(scans for scans, _ in used),
             "idx_tup_fetch": sum(rows for _, rows in used),
-            "n_tup_ins": figures.inserted,
-            "n_tup_upd": figures.updated,
-            "n_tup_del": figures.deleted,
+            "n_tup_ins": metrics.inserted,
+            "n_tup_upd": metrics.updated,
+            "n_tup_del": metrics.deleted,
             "n_tup_hot_upd": 0,
             "n_tup_newpage_upd": 0,
-            "n_live_tup": figures.live,
-            "n_dead_tup": figures.dead,
+            "n_live_tup": metrics.live,
+            "n_dead_tup": metrics.dead,
             "vacuum_count": 0,
             "autovacuum_count": 0,
             "total_vacuum_time": 0.0,

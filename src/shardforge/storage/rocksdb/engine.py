@@ -536,7 +536,7 @@ class RocksEngine:
         try:
             return FileSizes(self.path, self._database.live_files(), self.iterator)
         except Exception as error:
-            raise self._failure(error, "read figures") from error
+            raise self._failure(error, "read metrics") from error
 
     def keep_files(self) -> None:
         """Compact no more: RocksDB takes no writes after it met damage in a compaction."""
@@ -583,7 +583,7 @@ class RocksEngine:
         try:
             return self._database.property_int_value(name) or 0
         except Exception as error:
-            raise self._failure(error, "read figures") from error
+            raise self._failure(error, "read metrics") from error
 
     def close(self) -> None:
         """Release files and memory, once the last reader has gone; nothing is written any more."""

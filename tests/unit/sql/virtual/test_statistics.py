@@ -1,4 +1,4 @@
-"""Figures that dashboards ask for: sizes, rows, scans and changes of tables, transactions of databases."""
+"""StatementMetrics that dashboards ask for: sizes, rows, scans and changes of tables, transactions of databases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Extension pg_stat_statements, with the figures of the whole cluster.
+"""Extension pg_stat_statements, with the metrics of the whole cluster.
 
 Only statements that clients send are counted. The time of planning is a part of the first call's, and what PostgreSQL
 counts in blocks is 0.

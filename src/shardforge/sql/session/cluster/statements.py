@@ -1,4 +1,4 @@
-"""The figures of statements, added up over all processes, for pg_stat_statements and the console."""
+"""The metrics of statements, added up over all processes, for pg_stat_statements and the console."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each
 from shardforge.sql.session.instance import Instance
-from shardforge.telemetry.statement_metrics import Figures, Identity, summed
+from shardforge.telemetry.statement_metrics import Identity, StatementMetrics, summed
 from shardforge.versions import ClusterVersion
 
 
 class Counted(NamedTuple):
-    """The figures of one process, or of all."""
+    """The metrics of one process, or of all."""
 
-    statements: list[Figures]
+    statements: list[StatementMetrics]
     evictions: int
     reset_us: int
 
 
 class Statements:
-    """The cluster's figures, as a session reads and resets them."""
+    """The cluster's metrics, as a session reads and resets them."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -48,13 +48,13 @@ class Statements:
         await _RESET.ask_all(self._instance, which)
 
 
-def _hidden(one: Figures) -> Figures:
+def _hidden(one: StatementMetrics) -> StatementMetrics:
     return one._replace(identity=one.identity._replace(query_id=0), text="<insufficient privilege>", search_path="")
 
 
 async def _counted(instance: Instance, _: None) -> Counted:
     table = instance.telemetry.statements
-    statements = [tally.figures() for tally in each(list(table.tallies.values())) if tally.calls]
+    statements = [tally.metrics() for tally in each(list(table.tallies.values())) if tally.calls]
     return Counted(statements, table.evictions, table.reset_us or instance.started_us)
 
 

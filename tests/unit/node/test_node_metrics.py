@@ -32,16 +32,16 @@ async def test_every_node_tells_of_the_cluster(three: Three):
     for node in three.nodes.values():
         await until(lambda node=node: all(replica.lead for replica in node.host.replicas))
         await until(lambda node=node: not node.metrics()["unavailable_shards"])
-        figures = parsed(node)
-        assert figures["shardforge_unavailable_shards"] == 0
-        assert figures["shardforge_under_replicated_shards"] == 0
-        assert figures["shardforge_log_fsyncs_total"] > 0
-        assert figures["shardforge_peer_frames_dropped_total"] == 0
+        metrics = parsed(node)
+        assert metrics["shardforge_unavailable_shards"] == 0
+        assert metrics["shardforge_under_replicated_shards"] == 0
+        assert metrics["shardforge_log_fsyncs_total"] > 0
+        assert metrics["shardforge_peer_frames_dropped_total"] == 0
         for shard in SHARDS:
-            assert figures[f'shardforge_shard_leader{{shard="{shard}"}}'] == node.host.find(shard).lead
-            assert figures[f'shardforge_shard_applied_index{{shard="{shard}"}}'] > 0
-            assert f'shardforge_engine_keys{{shard="{shard}"}}' in figures
-        assert "shardforge_locks_held" in figures
+            assert metrics[f'shardforge_shard_leader{{shard="{shard}"}}'] == node.host.find(shard).lead
+            assert metrics[f'shardforge_shard_applied_index{{shard="{shard}"}}'] > 0
+            assert f'shardforge_engine_keys{{shard="{shard}"}}' in metrics
+        assert "shardforge_locks_held" in metrics
         await until(lambda node=node: lags(node) == dict.fromkeys(followers_of(node), 0))
 
 
@@ -84,10 +84,10 @@ async def test_without_a_majority_a_node_reads_only(three: Three):
     await until(lambda: cut.metrics()["read_only"])
     assert cut.operations is not None
     status = await cut.operations.status()
-    figures = cut.metrics()
+    metrics = cut.metrics()
     assert status["read_only"]
     for name in ("under_replicated_shards", "unavailable_shards"):
-        assert status[name] == figures[name] == len(SHARDS)
+        assert status[name] == metrics[name] == len(SHARDS)
     assert not controller_node.metrics()["read_only"]
     three.fabric.cut.clear()
     await until(lambda: not cut.metrics()["read_only"])
@@ -132,7 +132,7 @@ async def test_a_snapshot_is_counted_at_both_ends(three: Three):
     assert received["snapshot_bytes_received_total"] == len(piece)
 
 
-def test_other_threads_get_figures_of_the_loop_or_none_soon(monkeypatch, caplog):
+def test_other_threads_get_metrics_of_the_loop_or_none_soon(monkeypatch, caplog):
     monkeypatch.setattr("shardforge.node.metrics.PATIENCE_SECONDS", 0.05)
 
     async def test() -> None:
