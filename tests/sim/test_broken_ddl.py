@@ -158,7 +158,7 @@ MUTANTS = {
     ),
     "DDL overlooks newcomers": (
         a_process_joins_when_all_others_have_just_granted_a_lock,
-        (StrongLocks._take, "for start in membership.roster", "for start in answers"),
+        (StrongLocks._take, "for incarnation in membership.roster", "for incarnation in answers"),
     ),
     "newcomers serve before they are listed": (
         a_process_joins_while_another_hears_nothing_from_the_controller,

@@ -147,10 +147,10 @@ class Child:
             listener.hand_on = self._links.hand_on
             self._links.add(link)
 
-    async def _report_exit(self, start: int) -> None:
+    async def _report_exit(self, incarnation: int) -> None:
         assert self._node.services is not None, "started"
         try:
-            await self._node.services.oracle.report_exit(start)
+            await self._node.services.oracle.report_exit(incarnation)
         except DatabaseError as error:  # the controller finds it out a little later
             log.debug("the end of a process could not be reported: %s", error)
 

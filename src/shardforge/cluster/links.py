@@ -140,9 +140,9 @@ class LinkTable:
         distrusted = [node for node, record in records.items() if record.distrusted]
         self.own = replace(self.own, round=self.own.round + 1, unanswered=unanswered, distrusted=distrusted)
 
-    def note_end(self, start: int) -> None:
+    def note_end(self, incarnation: int) -> None:
         """Set `LinkReport.ended`. The report gets a new number, so that others take it as news."""
-        self.own = replace(self.own, round=self.own.round + 1, ended=start)
+        self.own = replace(self.own, round=self.own.round + 1, ended=incarnation)
 
     def connectivity(self) -> Connectivity:
         """What all reports say together."""

@@ -100,13 +100,13 @@ class LinkWatch:
         """Probe no more."""
         await self._tasks.stop()
 
-    def note_end(self, start: int) -> None:
+    def note_end(self, incarnation: int) -> None:
         """Have the controller take this node's process off the roster; 0 withdraws that. Requires: it serves no more.
 
         A call might not reach the controller, which would then wait for the lease to run out.
         """
-        if start != self._table.own.ended:
-            self._table.note_end(start)
+        if incarnation != self._table.own.ended:
+            self._table.note_end(incarnation)
             self._probe_all()
 
     # ---- probes ----------------------------------------------------------------------------------

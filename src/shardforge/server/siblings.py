@@ -10,7 +10,7 @@ import mmap
 from collections.abc import Sequence
 
 _FIELDS = 4
-_SESSIONS, _START, _NODE, _METRICS_PORT = range(_FIELDS)
+_SESSIONS, _INCARNATION, _NODE, _METRICS_PORT = range(_FIELDS)
 
 
 class Siblings:
@@ -34,9 +34,9 @@ class Siblings:
         """How many sessions the other processes have."""
         return sum(self._all[_SESSIONS::_FIELDS]) - self._own[_SESSIONS]
 
-    def note_start(self, start: int) -> None:
+    def note_incarnation(self, incarnation: int) -> None:
         """Note the number under which this process is in the cluster's roster."""
-        self._own[_START] = start
+        self._own[_INCARNATION] = incarnation
 
     def note_metrics_port(self, node: int, port: int) -> None:
         """Note where a further process answers for its metrics."""
@@ -49,6 +49,6 @@ class Siblings:
 
     def ended(self) -> int:
         """Free the sessions of this process, which has ended; its number in the roster, or 0."""
-        start = self._own[_START]
-        self._own[_SESSIONS] = self._own[_START] = 0
-        return start
+        incarnation = self._own[_INCARNATION]
+        self._own[_SESSIONS] = self._own[_INCARNATION] = 0
+        return incarnation

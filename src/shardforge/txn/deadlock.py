@@ -73,9 +73,9 @@ class DeadlockSearch:
         broken = False
         graph: dict[TxnId, list[Edge]] = {}
         places: dict[int, int] = {}  # the process of each edge, by the edge's identity
-        for start, edge in await self._explore(waiters):
+        for incarnation, edge in await self._explore(waiters):
             graph.setdefault(edge.waiter, []).append(edge)
-            places[id(edge)] = start
+            places[id(edge)] = incarnation
         while cycle := find_cycle(waiters, lambda waiter: graph.get(waiter, ())):
             ended = await self._changed([(places[id(edge)], edge) for edge in cycle])
             if ended is None:
@@ -99,29 +99,31 @@ class DeadlockSearch:
         while questions:
             asked.update(questions)
             answers = await self._ask(questions)
-            for start, found in answers.items():
-                edges.update({(start, edge.waiter, edge.number): (start, edge) for edge in found.edges})
+            for incarnation, found in answers.items():
+                edges.update({(incarnation, edge.waiter, edge.number): (incarnation, edge) for edge in found.edges})
             questions = [one for found in answers.values() for one in found.onward if one not in asked]
         return list(edges.values())
 
     async def _changed(self, cycle: list[tuple[int, Edge]]) -> Edge | None:
         """Look at a cycle again, and return an edge that is not there any more."""
-        answers = await self._ask((start, edge.waiter) for start, edge in cycle)
-        now = {(start, e.waiter, e.number): e.blockers for start, found in answers.items() for e in found.edges}
-        for (start, edge), (_, following) in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
-            if following.waiter not in now.get((start, edge.waiter, edge.number), ()):
+        answers = await self._ask((incarnation, edge.waiter) for incarnation, edge in cycle)
+        now = {
+            (incarnation, e.waiter, e.number): e.blockers for incarnation, found in answers.items() for e in found.edges
+        }
+        for (incarnation, edge), (_, following) in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
+            if following.waiter not in now.get((incarnation, edge.waiter, edge.number), ()):
                 return edge
         return None
 
     async def _ask(self, questions: Iterable[tuple[int, TxnId]]) -> dict[int, Found]:
         waiters: dict[int, list[TxnId]] = {}
-        for start, waiter in questions:
-            waiters.setdefault(start, []).append(waiter)
+        for incarnation, waiter in questions:
+            waiters.setdefault(incarnation, []).append(waiter)
         return dict(zip(waiters, await asyncio.gather(*map(self._trace_at, waiters, waiters.values())), strict=True))
 
-    async def _trace_at(self, start: int, waiters: list[TxnId]) -> Found:
+    async def _trace_at(self, incarnation: int, waiters: list[TxnId]) -> Found:
         try:
-            return await self._membership.calls.to_process(start, TRACE, waiters)
+            return await self._membership.calls.to_process(incarnation, TRACE, waiters)
         except DatabaseError:
             return Found([], [])
 
@@ -130,7 +132,7 @@ class DeadlockSearch:
         seen = set(reached)
         blockers: dict[TxnId, None] = {}
         for count, waiter in enumerate(reached, 1):
-            found.onward.extend((start, waiter) for start in self.places_of(waiter))
+            found.onward.extend((incarnation, waiter) for incarnation in self.places_of(waiter))
             for edge in self._waits.edges(waiter):
                 found.edges.append(edge)
                 blockers.update(dict.fromkeys(edge.blockers))
@@ -139,8 +141,10 @@ class DeadlockSearch:
             if not count % _WAITERS_PER_SLICE:
                 await yield_now()
         for blocker in blockers:
-            homes = self._starts_at(node_of_session(-blocker)) if blocker < 0 else [incarnation_of(blocker)]
-            found.onward.extend((start, blocker) for start in homes if start != self._membership.start)
+            homes = self._incarnations_at(node_of_session(-blocker)) if blocker < 0 else [incarnation_of(blocker)]
+            found.onward.extend(
+                (incarnation, blocker) for incarnation in homes if incarnation != self._membership.start
+            )
         return found
 
     def places_of(self, txn: TxnId) -> list[int]:
@@ -148,10 +152,10 @@ class DeadlockSearch:
         if txn in self._waits.away:
             return list(self._membership.roster)
         transaction = self._live.get(txn)
-        return self._starts_at(transaction.waits_at) if transaction is not None and transaction.waits_at else []
+        return self._incarnations_at(transaction.waits_at) if transaction is not None and transaction.waits_at else []
 
-    def _starts_at(self, node: int) -> list[int]:
-        return [start for start, other in self._membership.roster.items() if other == node]
+    def _incarnations_at(self, node: int) -> list[int]:
+        return [incarnation for incarnation, other in self._membership.roster.items() if other == node]
 
     async def _on_resolve(self, _sender: int, deadlock: tuple[Edge, list[TxnId]]) -> None:
         self._waits.resolve(*deadlock)

@@ -110,7 +110,7 @@ def test_a_process_that_has_ended_frees_its_sessions_and_is_reported_once() -> N
     first, second, third = Siblings.for_each_of(3)
     for process, sessions in ((first, 1), (second, 2), (third, 4)):
         process.note_sessions(sessions)
-    second.note_start(9)
+    second.note_incarnation(9)
     assert first.other_sessions() == 6
     assert [second.ended(), second.ended()] == [9, 0]
     assert first.other_sessions() == 4

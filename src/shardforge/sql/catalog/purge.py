@@ -65,7 +65,7 @@ class Purger:
         store.while_controller(self._want)
         store.holds.ended.append(self._wanted.set)
         catalog.listeners.append(self._installed)
-        catalog.peers.on_death.append(lambda _start: self._wanted.set())
+        catalog.peers.on_death.append(lambda _dead: self._wanted.set())
 
     async def _want(self) -> None:
         self._wanted.set()

@@ -314,11 +314,11 @@ class SharedCopy:
 
     async def _call(self, method: Method[A, R], argument: A) -> R:
         reason = "the machine's first process does not answer"
-        starts = [start for start, node in self._membership.roster.items() if node == self._first]
-        if not starts:
+        incarnations = [incarnation for incarnation, node in self._membership.roster.items() if node == self._first]
+        if not incarnations:
             raise NotCopiedError(reason)
         try:
-            return await self._membership.calls.to_process(starts[-1], method, argument)
+            return await self._membership.calls.to_process(incarnations[-1], method, argument)
         except (ConsensusError, NetworkError) as error:
             raise NotCopiedError(reason) from error
 

@@ -11,17 +11,17 @@ from shardforge.ids import SESSION_NODES, SESSIONS_PER_NODE
 _READS_PAST: Final = SESSION_NODES * SESSIONS_PER_NODE
 """This bit keeps sessions that read the past from the temporary schemas of the others, which their catalog has too."""
 _STRIDE: Final = 4099
-"""Each start counts from another place, so that a restarted node does not repeat its last ids at once."""
+"""Each incarnation counts from another place, so that a restarted node does not repeat its last ids at once."""
 
 
 class ProcessIds:
     """The ids that one instance gives out."""
 
-    def __init__(self, node: int = 1, start: int = 1) -> None:
-        """`start` is the number of the process's membership, or 0 for an instance that reads the past."""
+    def __init__(self, node: int = 1, incarnation: int = 1) -> None:
+        """`incarnation` is the number of the process's membership, or 0 for an instance that reads the past."""
         self._node = node
-        self._base = (node - 1) * SESSIONS_PER_NODE + (0 if start else _READS_PAST)
-        self._last = max(start - 1, 0) * _STRIDE
+        self._base = (node - 1) * SESSIONS_PER_NODE + (0 if incarnation else _READS_PAST)
+        self._last = max(incarnation - 1, 0) * _STRIDE
         self.reserved: set[int] = set()
         """No new session gets these ids: temporary schemas of earlier sessions bear them."""
 

@@ -97,7 +97,7 @@ def look_after_orphans(instance: Instance, store: Store, new_session: Callable[.
     """Keep new sessions from the temporary schemas of dead processes, and drop these while this is the controller."""
     peers, died = instance.catalog.peers, asyncio.Event()
     instance.process_ids.reserved.update(schema.temporary_session for _, schema in _all_schemas(instance))
-    peers.on_death.append(lambda _start: died.set())
+    peers.on_death.append(lambda _incarnation: died.set())
 
     async def drop_orphans() -> None:
         for database, schema in _all_schemas(instance):

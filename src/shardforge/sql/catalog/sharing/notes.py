@@ -123,9 +123,9 @@ class Notes:
 
     async def learn(self) -> None:
         """Ask every process for its locks in force. From its answer on, it asks this one for each further lock."""
-        for start, standing in (await self._peers.ask(IN_FORCE, None)).items():
-            if start in self._peers.others:
-                sender = self._senders[start] = _Sender()
+        for incarnation, standing in (await self._peers.ask(IN_FORCE, None)).items():
+            if incarnation in self._peers.others:
+                sender = self._senders[incarnation] = _Sender()
                 sender.standing = standing
                 for holder, held in standing.held:
                     note = sender.notes[holder.serial] = _Note(holder)
@@ -136,19 +136,19 @@ class Notes:
         self._peers.membership.calls.answer(REQUEST, self._on_request)
         self._peers.membership.calls.answer(RELEASE, self._on_release)
 
-    def _sender(self, start: int) -> _Sender:
-        if start not in self._peers.others:  # it has died while its call waited here
+    def _sender(self, incarnation: int) -> _Sender:
+        if incarnation not in self._peers.others:  # it has died while its call waited here
             raise ConsensusError("this process is no longer a member of the cluster")
-        return self._senders.setdefault(start, _Sender())
+        return self._senders.setdefault(incarnation, _Sender())
 
-    async def _on_request(self, start: int, request: Request) -> bool:
+    async def _on_request(self, incarnation: int, request: Request) -> bool:
         await self._reach(request.position)  # whoever begins after an OUTLAST must have the definitions of before it
-        note = self._sender(start).note_for(request.holder, request.number)
+        note = self._sender(incarnation).note_for(request.holder, request.number)
         if note is None:
             return False
         if note.number < request.number:
             note.number = request.number
-            self._queue(start, note.owner, request)
+            self._queue(incarnation, note.owner, request)
         waiter = note.owner.waiting_for
         if waiter is None:
             return self._locks.holds(note.owner, request.table, request.mode)
@@ -156,27 +156,27 @@ class Notes:
             return self._locks.take(waiter)
         return await self._locks.until_free(waiter, POLL_SECONDS)
 
-    def _queue(self, start: int, owner: LockOwner, request: Request) -> None:
+    def _queue(self, incarnation: int, owner: LockOwner, request: Request) -> None:
         if owner.waiting_for is not None:
             self._locks.advance(owner.waiting_for, request.ticket)
             return
         waiter = Waiter(owner, request.table, request.mode, request.ticket, outlasts=request.step is Step.OUTLAST)
-        waiter.on_advance = partial(self._report, start, request.holder, waiter, None)
-        waiter.future.add_done_callback(partial(self._ended, start, request.holder, waiter))
+        waiter.on_advance = partial(self._report, incarnation, request.holder, waiter, None)
+        waiter.future.add_done_callback(partial(self._ended, incarnation, request.holder, waiter))
         self._locks.enqueue(waiter)
 
-    def _ended(self, start: int, holder: Holder, waiter: Waiter, future: asyncio.Future[None]) -> None:
+    def _ended(self, incarnation: int, holder: Holder, waiter: Waiter, future: asyncio.Future[None]) -> None:
         if isinstance(error := future.exception(), DatabaseError):
-            self._report(start, holder, waiter, (error.detail, error.hint))
+            self._report(incarnation, holder, waiter, (error.detail, error.hint))
 
-    def _report(self, start: int, holder: Holder, waiter: Waiter, deadlock: tuple[str, str] | None) -> None:
+    def _report(self, incarnation: int, holder: Holder, waiter: Waiter, deadlock: tuple[str, str] | None) -> None:
         assert waiter.ticket is not None, "each request of another process has one"
         verdict, peers = Verdict(holder.serial, waiter.ticket, deadlock), self._peers
-        _ = peers.tasks.spawn(peers.persist(lambda: peers.membership.calls.everywhere(VERDICT, verdict, [start])))
+        _ = peers.tasks.spawn(peers.persist(lambda: peers.membership.calls.everywhere(VERDICT, verdict, [incarnation])))
 
-    async def _on_release(self, start: int, standing: Standing) -> None:
+    async def _on_release(self, incarnation: int, standing: Standing) -> None:
         await self._reach(standing.position)
-        sender = self._sender(start)
+        sender = self._sender(incarnation)
         if sender.standing.number < standing.number:
             sender.standing = standing
         for serial in list(filter(sender.has_ended, sender.notes)):
@@ -191,6 +191,6 @@ class Notes:
             self._locks.dequeue(note.owner.waiting_for)
         self._locks.release_since(note.owner, held)
 
-    def _drop_all(self, start: int) -> None:
-        for note in self._senders.pop(start, _Sender()).notes.values():
+    def _drop_all(self, incarnation: int) -> None:
+        for note in self._senders.pop(incarnation, _Sender()).notes.values():
             self._reduce(note, {})

@@ -138,7 +138,7 @@ class StrongLocks:
             if not all(answers.values()):
                 break
             await self._catalog.catch_up()  # earlier holders may have committed what has not been announced yet
-            if all(start in answers or start == membership.start for start in membership.roster):
+            if all(incarnation in answers or incarnation == membership.start for incarnation in membership.roster):
                 return self._locks.take(waiter)
         return False
 
@@ -169,11 +169,11 @@ class StrongLocks:
         held = [(holding.holder, holding.held()) for holding in detailed]
         return Standing(next(self._numbers), self._catalog.position, serials, held)
 
-    async def _on_newcomer(self, _start: int, _: None) -> Standing:
+    async def _on_newcomer(self, _incarnation: int, _: None) -> Standing:
         """The membership has the caller in its roster before it passes a call on."""
         return self._standing(list(self._holdings.values()))
 
-    async def _on_verdict(self, _start: int, verdict: Verdict) -> None:
+    async def _on_verdict(self, _incarnation: int, verdict: Verdict) -> None:
         waiter = next((o.waiting_for for o, h in self._holdings.items() if h.holder.serial == verdict.serial), None)
         if waiter is None or waiter.ticket is None or waiter.ticket[1] != verdict.ticket[1]:
             return

@@ -145,9 +145,9 @@ class AdvisoryClient:
         try:
             while True:
                 changed.clear()
-                starts = await _roster_of(store, table.term)
-                await table.free_dead(starts)  # first, since a restarted node uses the same process ids
-                table.reclaim_locks(starts)
+                incarnations = await _roster_of(store, table.term)
+                await table.free_dead(incarnations)  # first, since a restarted node uses the same process ids
+                table.reclaim_locks(incarnations)
                 await changed.wait()
         finally:
             membership.listeners.remove(changed.set)

@@ -101,21 +101,21 @@ class AdvisoryTable:
         self._waiting: dict[tuple[int, TxnId, bytes], Callable[[], None]] = {}
         """The function that withdraws each queued request."""
 
-    def reclaim_locks(self, starts: Sequence[int]) -> None:
-        """Ask the processes that were not asked yet. `starts` are all that are alive."""
-        new = [start for start in starts if start not in self._held]
-        self._unreported = {*self._unreported, *new}.intersection(starts)
-        for start in new:
-            self._held[start] = {}
-            self._send(start, LockReclaim(self.term))
+    def reclaim_locks(self, incarnations: Sequence[int]) -> None:
+        """Ask the processes that were not asked yet. `incarnations` are all that are alive."""
+        new = [incarnation for incarnation in incarnations if incarnation not in self._held]
+        self._unreported = {*self._unreported, *new}.intersection(incarnations)
+        for incarnation in new:
+            self._held[incarnation] = {}
+            self._send(incarnation, LockReclaim(self.term))
         self._begin_granting()
 
-    async def free_dead(self, starts: Sequence[int]) -> None:
+    async def free_dead(self, incarnations: Sequence[int]) -> None:
         """Free the locks of all processes but these."""
-        for start, session, key in [*self._early, *self._waiting]:
-            if start not in starts:
-                self._withdraw(start, session, key)
-        dead = [self._held.pop(start) for start in list(self._held) if start not in starts]
+        for incarnation, session, key in [*self._early, *self._waiting]:
+            if incarnation not in incarnations:
+                self._withdraw(incarnation, session, key)
+        dead = [self._held.pop(incarnation) for incarnation in list(self._held) if incarnation not in incarnations]
         locks = ((session, key) for held in dead for session, keys in held.items() for key in keys)
         for count, (session, key) in enumerate(locks, 1):
             self.locks.release(key, session)
@@ -133,45 +133,45 @@ class AdvisoryTable:
             raise QueryError("out of shared memory", "53200", detail="Too many advisory locks are held.")
         return self.locks.acquire(key, session, strength)
 
-    def receive(self, start: int, message: Hold | Reported | Take) -> None:
+    def receive(self, incarnation: int, message: Hold | Reported | Take) -> None:
         """Carry out a process's message."""
-        if message.term != self.term or start not in self._held:
+        if message.term != self.term or incarnation not in self._held:
             return
         if isinstance(message, Hold):
-            self._hold(start, message.session, message.key, message.strength)
+            self._hold(incarnation, message.session, message.key, message.strength)
         elif isinstance(message, Reported):
-            self._unreported.discard(start)
+            self._unreported.discard(incarnation)
             self._begin_granting()
         elif self.grants:
-            self._take(start, message)
+            self._take(incarnation, message)
         else:
-            self._early[start, message.session, message.key] = message
+            self._early[incarnation, message.session, message.key] = message
 
     def _begin_granting(self) -> None:
         if not self._unreported:
             self.grants = True
             early, self._early = self._early, {}
-            for (start, _, _), request in early.items():
-                self._take(start, request)
+            for (incarnation, _, _), request in early.items():
+                self._take(incarnation, request)
 
-    def _hold(self, start: int, session: TxnId, key: bytes, strength: LockStrength | None) -> None:
-        self._withdraw(start, session, key)
+    def _hold(self, incarnation: int, session: TxnId, key: bytes, strength: LockStrength | None) -> None:
+        self._withdraw(incarnation, session, key)
         if strength is None:
             self.locks.release(key, session)
         elif self.locks.acquire(key, session, strength):
             self.locks.downgrade(key, session, strength)
-        if start != self._own:
-            note(self._held[start], session, key, strength)
+        if incarnation != self._own:
+            note(self._held[incarnation], session, key, strength)
 
-    def _withdraw(self, start: int, session: TxnId, key: bytes) -> None:
-        self._early.pop((start, session, key), None)
-        withdraw = self._waiting.pop((start, session, key), None)
+    def _withdraw(self, incarnation: int, session: TxnId, key: bytes) -> None:
+        self._early.pop((incarnation, session, key), None)
+        withdraw = self._waiting.pop((incarnation, session, key), None)
         if withdraw is not None:
             withdraw()
 
-    def _take(self, start: int, request: Take) -> None:
+    def _take(self, incarnation: int, request: Take) -> None:
         session, key, strength, txn = request.session, request.key, request.strength, request.txn
-        answer = partial(self._answer, start, request)
+        answer = partial(self._answer, incarnation, request)
         try:
             granted = self.acquire(session, key, strength)
         except DatabaseError as error:
@@ -180,16 +180,16 @@ class AdvisoryTable:
         if granted:
             answer(None)
         elif txn is None:
-            self._send(start, Taken(self.term, request.number, granted=False))
+            self._send(incarnation, Taken(self.term, request.number, granted=False))
         else:
             withdraw = self._waits.enqueue(self.locks, key, session, strength, txn, request.began_us, answer)
             if self._waits.of(txn):  # or a deadlock has ended the wait already
-                self._waiting[start, session, key] = withdraw
+                self._waiting[incarnation, session, key] = withdraw
 
-    def _answer(self, start: int, request: Take, error: DatabaseError | None) -> None:
-        self._waiting.pop((start, request.session, request.key), None)
-        if error is None and start != self._own:
-            note(self._held[start], request.session, request.key, request.strength)
+    def _answer(self, incarnation: int, request: Take, error: DatabaseError | None) -> None:
+        self._waiting.pop((incarnation, request.session, request.key), None)
+        if error is None and incarnation != self._own:
+            note(self._held[incarnation], request.session, request.key, request.strength)
         if self.grants:
             fields = None if error is None else (error.message, error.sqlstate, error.detail, error.hint)
-            self._send(start, Taken(self.term, request.number, error is None, fields))
+            self._send(incarnation, Taken(self.term, request.number, error is None, fields))

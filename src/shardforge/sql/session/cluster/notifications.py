@@ -71,8 +71,8 @@ class ClusterChannels(Channels):
 
     def announce(self, database: str, channel: str, *, on: bool) -> None:
         """See `Channels`."""
-        for start in self._staying():
-            self._links.send(start, Listens([(database, channel)], on))
+        for incarnation in self._staying():
+            self._links.send(incarnation, Listens([(database, channel)], on))
 
     def announced(self) -> Deliveries:
         """See `Channels`."""
@@ -82,22 +82,22 @@ class ClusterChannels(Channels):
         """See `Channels`."""
         super().publish(database, sent)
         receivers: dict[frozenset[str], list[int]] = {}
-        for start in self._staying():
-            known = self._peers[start].channels
+        for incarnation in self._staying():
+            known = self._peers[incarnation].channels
             if wanted := frozenset(one for one in sent.bytes_of if known is None or (database, one) in known):
-                receivers.setdefault(wanted, []).append(start)
-        for wanted, starts in receivers.items():
+                receivers.setdefault(wanted, []).append(incarnation)
+        for wanted, incarnations in receivers.items():
             pieces = list(_pieces(database, (one for one in sent.notifications if one.channel in wanted)))
-            for start in starts:
-                self._links.queue(start, pieces)
-        return self._deliveries(start for starts in receivers.values() for start in starts)
+            for incarnation in incarnations:
+                self._links.queue(incarnation, pieces)
+        return self._deliveries(incarnation for incarnations in receivers.values() for incarnation in incarnations)
 
     async def close(self) -> None:
         """Say goodbye, unless a commit with notifications is undecided."""
         try:
             if not self.undecided and self._membership.held():
-                for start in self._staying():
-                    self._links.send(start, Goodbye())
+                for incarnation in self._staying():
+                    self._links.send(incarnation, Goodbye())
                 if deliveries := self.announced():
                     await asyncio.wait(deliveries, timeout=GOODBYE_SECONDS)
         finally:
@@ -105,20 +105,20 @@ class ClusterChannels(Channels):
             await self._links.close()
 
     def _staying(self) -> list[int]:
-        return [start for start, peer in self._peers.items() if not peer.left]
+        return [incarnation for incarnation, peer in self._peers.items() if not peer.left]
 
-    def _deliveries(self, starts: Iterable[int]) -> Deliveries:
-        return [delivery for delivery in map(self._links.delivery, starts) if delivery is not None]
+    def _deliveries(self, incarnations: Iterable[int]) -> Deliveries:
+        return [delivery for delivery in map(self._links.delivery, incarnations) if delivery is not None]
 
     def _on_roster(self) -> None:
         roster = self._membership.roster
-        gone = [self._peers.pop(start) for start in list(self._peers) if start not in roster]
+        gone = [self._peers.pop(incarnation) for incarnation in list(self._peers) if incarnation not in roster]
         if not all(peer.left for peer in gone):
             self._end_listeners()
-        for start in roster:
-            if start not in self._peers and start != self._membership.start:
-                self._peers[start] = _Peer()
-                self._links.send(start, Listens(list(self._listeners), on=True))
+        for incarnation in roster:
+            if incarnation not in self._peers and incarnation != self._membership.start:
+                self._peers[incarnation] = _Peer()
+                self._links.send(incarnation, Listens(list(self._listeners), on=True))
 
     def _end_listeners(self) -> None:
         for listener in {listener: None for those in self._listeners.values() for listener in those}:
