@@ -1,4 +1,4 @@
-"""A node's incarnations: what the loss or the stop of a node costs which sessions, and what a minority still answers."""
+"""Incarnations: what the loss or the stop of a node costs which sessions, and what a minority still answers."""
 
 from __future__ import annotations
 

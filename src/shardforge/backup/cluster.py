@@ -32,7 +32,7 @@ def full_protection(place: str) -> str:
 
 
 class PlaceState(NamedTuple):
-    """The backups to one place, as far as the cluster knows of them. Times are microseconds since 1970; 0: there is none."""
+    """The backups to one place that the cluster knows. Times are microseconds since 1970; 0: there is none."""
 
     place: str
     last_us: int

@@ -1,6 +1,6 @@
 """Making a backup: one moment of the whole cluster, read page by page while everybody goes on.
 
-    protect old versions  ->  `started`  ->  files of pages, in key order  ->  `manifest`  ->  protect what the next one needs
+    protect old versions  ->  `started`  ->  pages, in key order  ->  `manifest`  ->  protect what the next one needs
 
 Whoever comes after an interrupted one finds `started` and the finished files, and goes on behind the last of them, at
 the same moment; unless the cluster has given up what it kept for it. Then its files are removed, and another begins.
@@ -184,7 +184,7 @@ def _file_name(backup: str, number: int) -> str:
 
 
 async def _renew_protection(cluster: Cluster, started: Started) -> None:
-    """Keep the cluster's old versions until cancelled: on a slow line one file takes longer than the protection lasts."""
+    """Keep the cluster's old versions until cancelled: on a slow line one file outlasts their protection."""
     while True:
         await asyncio.sleep(PROTECTION_SECONDS / 10)
         with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone

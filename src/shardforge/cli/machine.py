@@ -317,10 +317,10 @@ class Machine:
                 self._first.link(other)
 
     def _has_ended(self, process: Process, code: int) -> None:
-        start = process.siblings.ended()
+        incarnation = process.siblings.ended()
         reporter = next((other for other in self._all if other.node), None)
-        if start and reporter is not None:
-            reporter.tell(EXITED, start)
+        if incarnation and reporter is not None:
+            reporter.tell(EXITED, incarnation)
         if self._stopping:
             return
         if process is self._first and (code == EXIT_LEFT or not self._has_served):

@@ -2,7 +2,7 @@
 
 Each node finds its own detours. The meta shard's leader decides which nodes are excluded, and its verdict travels with
 the probes. An excluded node hands over its shards, the meta shard too, and ends its incarnation.
-None of this needs a session, a timestamp or a commit, because a cut may hold up each of these.
+None of this needs the roster, a timestamp or a commit, because a cut may hold up each of these.
 """
 
 from __future__ import annotations

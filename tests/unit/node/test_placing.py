@@ -83,7 +83,7 @@ def voters(controller: ClusterController, shard: int) -> set[int]:
 
 
 def homes(controller: ClusterController, shard: int) -> tuple[NodeId, NodeId]:
-    """A node that votes in the shard, the controller_node one if it does, and one that does not."""
+    """A node that votes in the shard, the controller if it does, and one that does not."""
     there = voters(controller, shard)
     leader = controller.sight_of(ShardId(shard)).leader
     source = leader if leader in there else min(there)

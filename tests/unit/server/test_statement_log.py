@@ -57,7 +57,7 @@ def test_rare_statements_make_room(monkeypatch):
         frequent.count(0.3, "SELECT 3")
         table.tally(Identity("u", "d", number), "", "").count(0.1, "BEGIN")
     assert (len(table.tallies), frequent.dropped, table.evictions) == (40, False, 80)
-    assert (frequent.figures().rows, frequent.figures().deviation) == (4 * 199, pytest.approx(0.1))
+    assert (frequent.metrics().rows, frequent.metrics().deviation) == (4 * 199, pytest.approx(0.1))
 
 
 @pytest.mark.parametrize(("level", "count"), [("none", 0), ("ddl", 1), ("mod", 3), ("all", 4)])

@@ -1,10 +1,10 @@
-"""The tables of the columnar copy: each is filled in the background, and then follows its table by the change feed.
+"""The tables of the columnar copy: each is filled in the background, and then kept current by a change feed.
 
-A table that follows is at one timestamp. Before a query reads it, what has changed since then is *folded* in: the old
+A *watched* table is at one timestamp. Before a query reads it, what has changed since then is *folded* in: the old
 rows go, the new ones come, in one transaction of DuckDB. A query that has begun keeps the state that it saw.
 
-A table that does not follow *rests*: it lies in DuckDB's file, costs nothing, and keeps no row versions. All tables
-rest after a restart. A table is filled again before it follows again (`filling`), which keeps the rows that are right.
+A table that is not watched *rests*: it lies in DuckDB's file, costs nothing, and keeps no row versions. All tables
+rest after a restart. A table is filled again before it is watched (`filling`), which keeps the rows that are right.
 
 Invariant: whoever reads a table of the copy at timestamp T sees what a scan of its rows at T gives.
 """
@@ -72,7 +72,7 @@ class ColumnarCopy:
         self.lacks_space = spill.lacks_space
         self.watched: dict[int, TableCopy] = {}
         self.stored: dict[int, Stored] = {}
-        """The tables in the database, whether they follow or rest."""
+        """The tables in the database, whether they are watched or rest."""
         self.asked_at: dict[int, float] = {}
         """When a query has last asked for each table."""
         self._spill = spill
@@ -225,7 +225,7 @@ class ColumnarCopy:
     async def _watch(
         self, database: Database, copy: TableCopy, since: Timestamp | None, snapshot: Timestamp | None
     ) -> None:
-        """Fill a table, and follow its changes from there on. `since`: see `Filling.by_worker`; None: by the node."""
+        """Fill a table, and watch its changes from there on. `since`: see `Filling.by_worker`; None: by the node."""
         coordinator, number = self._coordinator, number_of(copy.table)
         space = IndexSpace(copy.table, copy.table.indexes[0])
         feed = await Feed.open(coordinator, space, self._spill, (snapshot or None) if since is None else None)
@@ -256,7 +256,7 @@ class ColumnarCopy:
             raise NotCopiedError("a table that is defined anew")
         return at
 
-    # ---- following -------------------------------------------------------------------------------
+    # ---- watching --------------------------------------------------------------------------------
 
     async def catch_up(self, number: int) -> bool:
         """Fold in what has changed. False: the table rests instead."""
@@ -276,7 +276,7 @@ class ColumnarCopy:
     async def _fold(self, database: Database, copy: TableCopy, at: Timestamp, *, any_number: bool = False) -> Timestamp:
         """Bring a table of the copy to a timestamp, unless it is there or further: where it is then."""
         changes = copy.changes
-        assert changes is not None, "it follows"
+        assert changes is not None, "it is watched"
         if changes.since >= at:
             return changes.since
         try:
@@ -297,7 +297,7 @@ class ColumnarCopy:
         return changes.since
 
     async def rest(self, number: int) -> None:
-        """Have a table follow no more."""
+        """Watch a table no more."""
         async with self._lock(number):
             self._release(number)
 
@@ -351,7 +351,7 @@ class ColumnarCopy:
                     raise NotCopiedError("a table that is not in the copy yet")
                 copies.append(self.watched[number_of(table)])
             database = self._database
-            assert database is not None, "its tables follow"
+            assert database is not None, "its tables are watched"
             view, overlays = await viewer(), []
             for copy in copies:
                 position = await self._fold(database, copy, view.snapshot)

@@ -31,7 +31,7 @@ TICK_SECONDS = 0.25
 FOLD_SECONDS = 10.0
 """After a commit, tables are folded within this time, so that old versions of their rows can go."""
 ASKED_SECONDS = 3600.0
-"""For so long after a query has asked for a table, it follows whatever that costs."""
+"""For so long after a query has asked for a table, it is watched whatever that costs."""
 UNASKED_CHANGES: Final = 1000
 """A table that nobody has asked for rests when it has more changes than this between two folds."""
 _ROW_BYTES_MIN: Final = 8
@@ -102,10 +102,10 @@ class Keeper:
         databases = (self._catalog.current(database.name) for database in self._catalog.databases())
         return {number_of(table): table for database in databases for table in database.tables() if table.indexes}
 
-    # ---- following -------------------------------------------------------------------------------
+    # ---- watching --------------------------------------------------------------------------------
 
     async def _fold(self, *, busy: bool) -> None:
-        """Fold the tables, or let them rest: each that follows costs every commit a moment."""
+        """Fold the tables, or let them rest: each that is watched costs every commit a moment."""
         copy = self._copy
         await self._drop_outdated()
         for number, one in list(copy.watched.items()):

@@ -74,7 +74,7 @@ class TableCopy:
         if not all(column in self.columns for column in self.key):
             raise NotCopiedError(f"the key of table {table.name}", "a type that is not in the copy")
         self.changes: NetChanges | None = None
-        """None unless it follows its table."""
+        """None unless its table is watched."""
         self.recent = RecentChanges(Timestamp(0))
         self.rows = 0
 

@@ -18,7 +18,7 @@ class ProcessIds:
     """The ids that one instance gives out."""
 
     def __init__(self, node: int = 1, incarnation: int = 1) -> None:
-        """`incarnation` is the number of the process's membership, or 0 for an instance that reads the past."""
+        """`incarnation` is 0 for an instance that serves stale reads."""
         self._node = node
         self._base = (node - 1) * SESSIONS_PER_NODE + (0 if incarnation else _READS_PAST)
         self._last = max(incarnation - 1, 0) * _STRIDE

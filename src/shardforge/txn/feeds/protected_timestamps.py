@@ -7,8 +7,7 @@ may change the rows, so none keeps a copy of them.
 
 One that protects *versions* keeps all that readers from its timestamp on need, and the rows of tables that are dropped
 meanwhile. One that protects *deletions* costs almost nothing: old versions go, and only the keys of deleted rows are
-remembered (`t` in `storage.mvcc`). So a backup can bring what has changed since the last one, however long ago that
-was.
+remembered (`t` in `storage.mvcc`). So a backup can bring what has changed since the last one, however old that is.
 
 One that nobody renews ends when it has reached its age. It ends by a commit that removes its row, so that no later
 controller takes it for valid again.

@@ -1,6 +1,6 @@
 """Replication slots. Each is a row of the meta shard, `s slot <name>`, with a protected timestamp.
 
-A position is a timestamp: all commits at or below it are behind it. Both rows change in one transaction.
+A position is a timestamp: all commits at or below it are behind it. A slot changes with its protected timestamp.
 """
 
 from __future__ import annotations
