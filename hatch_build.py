@@ -45,8 +45,8 @@ COMPILED: Final = {
         "router turns weights"
     ),
     "shard.leader": (
-        "allocation commits endings garbage inbox leader local locking locks marks reads request_rate resolution "
-        "service validation verdicts"
+        "allocation commits endings garbage inbox leader local locking locks lone_changes marks reads receipts "
+        "request_rate resolution service validation verdicts"
     ),
     "shard.oracle": "authority client cluster_time timeline timestamps",
     "sql.bulk": "framing",
@@ -78,8 +78,8 @@ COMPILED: Final = {
     "storage.wal": "format index log",
     "telemetry": "counters statement_tallies",
     "txn": (
-        "attempt commit conditional_locks coordinator membership newest point_reads read_views reader row_locks rows "
-        "scan snapshots spans states transaction writes"
+        "attempt commit conditional_locks coordinator lone_change membership newest point_reads read_views reader "
+        "row_locks rows scan snapshots spans states transaction writes"
     ),
     "txn.stale": "reader store",
 }

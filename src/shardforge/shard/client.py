@@ -14,12 +14,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
-from shardforge.ids import Bounds, NodeId, ShardId, Timestamp
+from shardforge.ids import Bounds, NodeId, ShardId, Timestamp, TxnId
 from shardforge.ports import Clock, Network
 from shardforge.rpc.calls import pack, unpack
 from shardforge.rpc.refusals import decode_error
 from shardforge.rpc.retry import Backoff
-from shardforge.scheduler.waiting import Signal, settle
+from shardforge.scheduler.waiting import Signal
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START, ShardDescriptor, Span
 from shardforge.shard.host import Host
 from shardforge.shard.leader.messages import (
@@ -84,6 +84,8 @@ class Shard:
         """The door to the leader, if that is in this process."""
         self.leader = None if local is None else local.leader
         self.retired = False
+        self.answered: list[TxnId] = []
+        """The lone changes that the next one confirms."""
         self.recovering_at = 0.0
         """When the span's next leader last said that it is still finding its intents."""
         self.listeners: list[Callable[[], None]] = []
@@ -128,16 +130,6 @@ class Shard:
         if isinstance(answer, Later):
             return await answer.wait()
         return answer if isinstance(answer, Answer) else await answer
-
-    def send_once(self, call: Call[Answer]) -> asyncio.Future[Any]:
-        """Make a call for `Fetch`. `answer_in` has to follow."""
-        sent: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self.call(call, partial(settle, sent))
-        return sent
-
-    def answer_in(self, sent: asyncio.Future[Any]) -> Any:
-        """The answer that `send_once` has got. None: it takes `ask`, which also explains what went wrong."""
-        return None if sent.cancelled() or isinstance(sent.result(), DatabaseError) else sent.result()
 
     # ---- reads of this node's replica ------------------------------------------------------------
 

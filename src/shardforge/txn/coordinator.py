@@ -43,6 +43,7 @@ from shardforge.txn.stale.reader import Replicas, StaleTransaction
 from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 from shardforge.txn.writes import WriteMemory
+from shardforge.versions import ClusterVersion
 
 __all__ = [
     "Coordinator",
@@ -93,6 +94,10 @@ class Coordinator:
         self.active = 0
         self.live: dict[TxnId, Transaction] = {}
         """The transactions that some leader knows of, until their outcome is known."""
+        self.lone: set[TxnId] = set()
+        """The lone changes that have no answer yet. Their receipts have to stay."""
+        self.held_rows: dict[bytes, int] = {}
+        """Rows that a lone change has found held, and how many of their next changes take the ordinary way."""
         self.records = SpentRecords(client)
         self.tasks = Tasks()
         self._incarnation_bits = 0 if membership is None else membership.start << COUNTER_BITS
@@ -101,11 +106,26 @@ class Coordinator:
     def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
         """A new transaction. Costs nothing until it reads, locks or writes."""
         self.active += 1
-        self._counter = (self._counter + 1) & ((1 << COUNTER_BITS) - 1)
-        txn = TxnId(self._incarnation_bits | self._counter)
+        txn = self.next_id()
         if self.stale is not None:
             return StaleTransaction(self, txn, isolation, self.stale)
         return Transaction(self, txn, isolation, read_only=read_only)
+
+    def next_id(self) -> TxnId:
+        """The id of a transaction that begins now."""
+        self._counter = (self._counter + 1) & ((1 << COUNTER_BITS) - 1)
+        return TxnId(self._incarnation_bits | self._counter)
+
+    def lone_shard(self, key: bytes) -> Shard | None:
+        """The shard for a `LoneChange`. None: the ordinary way is better, as it can wait, explain, or answer early."""
+        if self.asynchronous or self.frozen or self.oracle.full or not self.serves():
+            return None
+        if self.held_rows and (left := self.held_rows.pop(key, 0)):
+            self.held_rows[key] = left - 1
+            return None
+        shard = self.router.shard_of(key)
+        led = shard.tenure > 0 if shard.local is None else shard.local.serves
+        return shard if led and self.client.host.gate.allows(ClusterVersion.V0_4) else None
 
     @property
     def membership(self) -> Membership:

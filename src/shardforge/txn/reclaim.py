@@ -19,15 +19,16 @@ KEYS_A_PAGE: Final = 4_000
 class ReclaimedLocks:
     """See `Reclaimer`."""
 
-    def __init__(self, start: int, live: dict[TxnId, Transaction]) -> None:
+    def __init__(self, start: int, live: dict[TxnId, Transaction], lone: set[TxnId]) -> None:
         self._start = start
         self._live = live
+        self._lone = lone
         self._begun: dict[ShardId, tuple[int, Iterator[tuple[Transaction, list[bytes]]]]] = {}
         """The tenure that each shard's reclaim is for, and the keys that are left to look at."""
 
     def living(self, txns: list[TxnId]) -> list[TxnId]:
         """See `LIVING`."""
-        return [txn for txn in txns if txn in self._live]
+        return [txn for txn in txns if txn in self._live or txn in self._lone]
 
     def claims(self, start: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
         """See `LOCK_RECLAIM`. No lock in the shard is granted between two pages."""

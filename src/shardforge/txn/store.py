@@ -52,7 +52,7 @@ class Store:
         self.history = History(coordinator, self.holds)
         self._tasks = Tasks()
         self._changed = Signal()
-        services.claimant = ReclaimedLocks(membership.start, coordinator.live)
+        services.claimant = ReclaimedLocks(membership.start, coordinator.live, coordinator.lone)
         services.leaders.garbage.oldest_here = snapshots.oldest
         self.host.listen(self._on_change)
         _ = self._tasks.spawn(coordinator.records.run())
@@ -92,6 +92,7 @@ class Store:
         await self._tasks.stop()
         await self.coordinator.tasks.stop()
         self.services.claimant = None
+        self.coordinator.lone.clear()
         self.services.leaders.garbage.oldest_here = Snapshots().oldest
         await self.membership.end(leave=leave)
 

@@ -5,13 +5,16 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
-from shardforge.shard.leader.leader import Leader
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.replies import internal_error
 from shardforge.shard.turns import Turns
+
+if TYPE_CHECKING:
+    from shardforge.shard.leader.leader import Leader
 
 log = logging.getLogger("shardforge.shard")
 

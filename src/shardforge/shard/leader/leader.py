@@ -24,9 +24,11 @@ from shardforge.shard.command import Command, Commit, CommitRecord, KeyValue, Ou
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
 from shardforge.shard.leader.locks import LockStrength, LockTable
+from shardforge.shard.leader.lone_changes import LoneChanges
 from shardforge.shard.leader.marks import PendingCommit, Phase
 from shardforge.shard.leader.messages import Describe, Drawn, Location, MovedError
 from shardforge.shard.leader.pauses import loads_paused
+from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.lease import Lease
 from shardforge.shard.proposals import Done
@@ -110,6 +112,8 @@ class Leader(ShardReader):
         """The transactions of which a call may arrive twice, or late. Each joins `ended` at its end."""
         self.ended: set[TxnId] = set()
         """The transactions that are over here, and whose late calls are refused (rule R5)."""
+        self.lone = LoneChanges(self)
+        self.receipts = Receipts()
         self.contended = False
         """Whether somebody has met a lock since the last look for lost processes."""
         self.has_strays = True
@@ -142,6 +146,7 @@ class Leader(ShardReader):
         self.replica.prepared = nothing_prepared
         self.tasks.cancel()
         self.pending.clear()
+        self.lone.end()
         self.leaders.waits.lose(self.locks, MovedError())
         self.changed.send()
 
@@ -161,12 +166,13 @@ class Leader(ShardReader):
             self._leased = self.oracle.last
         return timestamp >= self.replica.collected
 
-    def try_newest(self, key: bytes) -> Entry | None:
+    def try_newest(self, key: bytes, *, counted: bool = True) -> Entry | None:
         """The newest committed version, if that is known without waiting (rule R2)."""
         commit = self.pending.by_key.get(key)
         if not self.lease.held() or (commit is not None and not commit.committed):
             return None
-        self.count(key)
+        if counted:
+            self.count(key)
         try:
             return self.newest(key) if commit is None else self._unresolved(key, commit)
         except (DamageError, LargeRowError):  # a call can wait for the repair, or read in slices

@@ -14,6 +14,7 @@ from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.endings import try_finish
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
 from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.leader.lone_changes import Draft
 from shardforge.shard.leader.messages import OnePhaseCommit
 from shardforge.shard.leader.reads import INTENTS_MAX
 from shardforge.shard.leader.verdicts import Verdict
@@ -21,7 +22,7 @@ from shardforge.shard.reader import ShardReader
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 
-__all__ = ["INTENTS_MAX", "LOCKS_A_TURN", "Decision", "LocalLeader", "lost_locks"]
+__all__ = ["INTENTS_MAX", "LOCKS_A_TURN", "Decision", "Draft", "LocalLeader", "lost_locks"]
 
 
 class LocalLeader:
@@ -46,6 +47,11 @@ class LocalLeader:
     def lock_epoch(self) -> Timestamp | None:
         """The reclaim under which it grants locks; None while it grants none (rule R6)."""
         return self.leader.lock_epoch if self.leader.open else None
+
+    @property
+    def serves(self) -> bool:
+        """Whether it takes a transaction's call at once."""
+        return self.leader.open and self.leader.lease.held()
 
     def try_lock(self, txn: TxnId, step: int, key: bytes, strength: LockStrength, version: int) -> bool:
         """Lock a row whose newest version was just read, if nobody is in the way. Requires: a `lock_epoch`."""

@@ -430,6 +430,43 @@ class ForgetRecords(Call[Done], frozen=True, tag=19):
     records: Sequence[tuple[TxnId, bytes]]
 
 
+# ---- lone changes, which are new in version 0.4 ---------------------------------------------------
+
+
+class ChangeRow(TxnCall["ChangeAnswer"], frozen=True, tag=60):
+    """A whole transaction: the leader locks a row, computes its change, and commits."""
+
+    key: bytes
+    change: Any
+    """What the leader's `compute` takes."""
+    confirmed: Sequence[TxnId]
+    """Earlier changes whose answers the sender has got."""
+
+
+class FindReceipt(TxnCall["ChangeAnswer"], frozen=True, tag=61):
+    """Asks the present leader of its key for the lost answer of a `ChangeRow`."""
+
+
+class ChangeMade(Answer, frozen=True, tag=160):
+    """Receipts store it, so it is a part of the data format too."""
+
+    timestamp: Timestamp
+    """That of its commit; 0 if there was nothing to write."""
+    result: bytes
+
+
+class ChangeDeclined(Answer, frozen=True, tag=161):
+    """The change has had no effect, and never will have. Reasons from 2 on are those of `compute`."""
+
+    reason: int
+
+
+ChangeAnswer: TypeAlias = ChangeMade | ChangeDeclined
+DECLINED: Final = ChangeDeclined(0)
+HELD: Final = ChangeDeclined(1)
+"""An ordinary transaction has the row."""
+
+
 # ---- load ----------------------------------------------------------------------------------------
 
 

@@ -1,4 +1,4 @@
-"""What lost processes and lost messages leave in a shard: locks, marks, intents and records.
+"""What lost processes and lost messages leave in a shard: locks, marks, intents, records and receipts.
 
 A leader asks the processes of its older holders whether these still live. Where somebody is kept waiting, that is a
 reclaim: a process that does not answer loses its locks. Intents without a holder end as their record says, which
@@ -17,7 +17,7 @@ from shardforge.errors import NetworkError
 from shardforge.ids import Bounds, TxnId, incarnation_of
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.client import ShardClient
-from shardforge.shard.command import WINDOW_RECORD
+from shardforge.shard.command import WINDOW_RECORD, Collect, Outcome
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.leader.endings import finish_slowly, forget_records
 from shardforge.shard.leader.leader import Leader
@@ -33,6 +33,8 @@ OLD_LOOKS: Final = 2
 """A holder that has lived through so many looks is asked for, if somebody waits in its shard."""
 QUIET_LOOKS: Final = 12
 """Otherwise it is asked for once in so many looks."""
+RECEIPTS_SECONDS: Final = 2.0
+"""A sender that has not confirmed an answer in this time is asked whether it has it."""
 STRAYS_SECONDS: Final = 5.0
 LATE_MAX: Final = 100_000
 """A leader that remembers more transactions for their late calls begins a new tenure, which needs none of them."""
@@ -70,6 +72,8 @@ class Orphans:
             kind = "reclaim" if start in urgent else "question"
             self._begin(kind, start, partial(self._ask, start, txns, urgent=start in urgent))
         self._settle_intents()
+        if leader.receipts:
+            self._begin("receipts", 0, self._sweep_receipts)
         if leader.has_strays:
             self._begin("records", 0, self._forget_strays)
         if max(len(leader.repeated), len(leader.ended)) > LATE_MAX:
@@ -108,7 +112,7 @@ class Orphans:
 
     def _settle_intents(self) -> None:
         for txn, commit in self._leader.pending.commits.items():
-            if not commit.ending and txn not in self._leader.holders:
+            if commit.phase is Phase.PREPARED and txn not in self._leader.holders:
                 self._begin("intents", txn, partial(self._settle, commit))
 
     async def _settle(self, commit: PendingCommit) -> None:
@@ -118,6 +122,21 @@ class Orphans:
         leader.ended.add(commit.txn)
         leader.leaders.orphans_resolved += 1
         await finish_slowly(leader, commit.txn, verdict_of(decided.timestamp), ahead=True)
+
+    async def _sweep_receipts(self) -> None:
+        leader, receipts = self._leader, self._leader.receipts
+        before = list(receipts.answers)
+        await leader.leaders.clock.sleep(RECEIPTS_SECONDS)
+        for start, txns in groupby(sorted(receipts.answers.keys() & before), incarnation_of):
+            self._begin("answers", start, partial(self._confirm, start, list(txns)))
+        if spent := receipts.take_spent():
+            leader.defer(
+                Collect(spent), lambda outcome: receipts.spent.extend(() if outcome is Outcome.APPLIED else spent)
+            )
+
+    async def _confirm(self, start: int, txns: list[TxnId]) -> None:
+        for txn in sorted(set(txns) - await self._living(start, txns)):
+            self._leader.receipts.confirm(txn)
 
     async def _forget_strays(self) -> None:
         leader = self._leader

@@ -19,14 +19,14 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD, NodeId, Timestamp, TxnId
 from shardforge.rpc.calls import Method
 from shardforge.rpc.retry import Backoff, retry
-from shardforge.scheduler.yielding import ROWS, preemptible, yield_now
+from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible, yield_now
 from shardforge.shard.command import Miss, Outcome
 from shardforge.shard.leader.bulk_loads import back_to_streaming
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import Location, MovedError
-from shardforge.shard.leader.recovery import recover_marks
+from shardforge.shard.leader.recovery import recover_marks, recover_receipts
 from shardforge.storage.damage import DamageError
 
 ANSWER_SECONDS: Final = 1.0
@@ -96,6 +96,7 @@ async def _take_office(leader: Leader, *, first: bool) -> None:
         leader.leaders.authority.begin(replica)
     with _awaited(leader) if first else nullcontext():  # nobody waits for a leader that fails again and again
         await preemptible(recover_marks(leader, leader.leaders.blocking))
+        await run_preemptible(recover_receipts, leader, leader.receipts)
     tenure = await leader.oracle.reach(INFINITY)  # the shard may hold the rows of a reserved timestamp
     while not leader.lease.held():  # so the next leader draws a later one
         await leader.leaders.host.heard()

@@ -12,9 +12,11 @@ from shardforge.scheduler.hashtables import distinct
 from shardforge.scheduler.yielding import each, yield_now
 from shardforge.shard.command import Intent, decode_intent, file_name
 from shardforge.shard.leader.marks import Pending, PendingCommit
+from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.reader import ShardReader
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Sparse
 from shardforge.storage.files import failure
 from shardforge.storage.past_damage import read_past
 from shardforge.storage.sst.writer import read_pairs
@@ -43,6 +45,16 @@ def _intents(shard: ShardReader) -> Iterator[tuple[bytes, Intent]]:
         pairs, _, at = read_past(lambda start: mvcc.intents(engine, start, span.end), at, span.end, INTENTS_A_TURN)
         for key, data in pairs:
             yield key, decode_intent(data)
+
+
+def recover_receipts(shard: ShardReader, receipts: Receipts) -> None:
+    """Find the receipts of earlier tenures. The only copy of a damaged shard is served without them. It yields."""
+    try:
+        receipts.inherit(mvcc.receipts(Sparse(shard.engine)))
+    except DamageError:
+        if not shard.replica.only_copy:
+            raise
+        receipts.whole = False
 
 
 async def _keys_of_file(shard: ShardReader, blocking: Blocking, first: bytes, intent: Intent) -> list[bytes]:

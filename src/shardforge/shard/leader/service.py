@@ -14,7 +14,18 @@ from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.client import ShardClient
 from shardforge.shard.command import Command, Outcome
-from shardforge.shard.leader import bulk_loads, commits, endings, locking, messages, orphans, reads, stored, validation
+from shardforge.shard.leader import (
+    bulk_loads,
+    commits,
+    endings,
+    locking,
+    lone_changes,
+    messages,
+    orphans,
+    reads,
+    stored,
+    validation,
+)
 from shardforge.shard.leader.allocation import Allocation
 from shardforge.shard.leader.garbage import GarbageCollector
 from shardforge.shard.leader.inbox import Inbox
@@ -58,6 +69,8 @@ class Leaders:
         self.remote_filters = remote_filters
         self.next_key: locking.NextKey = lambda _: None
         """Set by the sequences of each membership."""
+        self.compute: lone_changes.Compute = lambda _change, _draft: messages.DECLINED
+        """Set by the SQL layer."""
         self.led: dict[ShardId, Leader] = {}
         self.listeners: list[CommitListener] = []
         self.allocation = Allocation(oracle, self.host.turns)
@@ -101,6 +114,8 @@ class Leaders:
             messages.Finish.answered_by(endings.finish),
             messages.ListMarked.answered_by(endings.list_marked),
             messages.ForgetRecords.answered_by(endings.forget_records),
+            messages.ChangeRow.answered_by(lone_changes.change_row),
+            messages.FindReceipt.answered_by(lone_changes.find_receipt),
             messages.Stream.answered_by(bulk_loads.stream),
             messages.Unmark.answered_by(bulk_loads.unmark),
             messages.Order.answered_by(bulk_loads.order),

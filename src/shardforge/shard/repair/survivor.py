@@ -16,6 +16,7 @@ from shardforge.shard.command import (
     Assemble,
     Command,
     Commit,
+    CommitEach,
     CommitRecord,
     Link,
     Resolve,
@@ -66,8 +67,11 @@ def _newest(log: ShardLog) -> Timestamp:
     found = Timestamp(0)
     for start in range(first, log.last_index + 1, 1000):
         for _, _, data in log.read(start, min(start + 1000, log.last_index + 1)):
-            commits = (one for one in commands_in(data) if isinstance(one, Commit | CommitRecord | Resolve | Link))
-            found = max([found, *(one.timestamp for one in commits)])
+            for one in commands_in(data):
+                if isinstance(one, Commit | CommitRecord | Resolve | Link):
+                    found = max(found, one.timestamp)
+                elif isinstance(one, CommitEach):
+                    found = max(found, *one.timestamps)
     return found
 
 

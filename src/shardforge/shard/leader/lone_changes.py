@@ -1,0 +1,284 @@
+"""A lone change is a whole transaction in one call: the leader locks its row, computes the new one, and commits.
+
+The lone changes of a turn are one batch, with one holder of their locks, one pending commit and one command. Each has a
+timestamp of its own, in the order of their arrival, so a change may build on an earlier one of its batch. A change
+waits only for an earlier batch. Whatever else is in its way declines it, and its sender takes the ordinary way.
+
+Invariant: a call is computed at most until it has an answer, and all its copies get that answer (`receipts`). The locks
+never leave the tenure, so no lock reclaim knows of them (rule R4).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from shardforge.errors import DatabaseError, StorageError, declared_dead
+from shardforge.ids import Timestamp, TxnId, incarnation_of
+from shardforge.scheduler.fast_paths import failures
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import DeclinedError, tried
+from shardforge.shard.command import CommitEach, KeyValue, Outcome
+from shardforge.shard.leader.allocation import Writer
+from shardforge.shard.leader.garbage import note_superseded
+from shardforge.shard.leader.locks import CONFLICTS, LockStrength
+from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.messages import (
+    DECLINED,
+    HELD,
+    ChangeAnswer,
+    ChangeDeclined,
+    ChangeMade,
+    ChangeRow,
+    FindReceipt,
+    Handled,
+    MovedError,
+)
+from shardforge.shard.replies import Later
+from shardforge.shard.weights import COMMAND_BYTES_MAX, size_of
+from shardforge.storage.newest_cache import Entry
+
+if TYPE_CHECKING:
+    from shardforge.shard.leader.leader import Leader
+
+CHANGE_BYTES_MAX: Final = 1 << 16
+"""A change whose writes and result are larger is declined."""
+
+
+class Draft(Later[ChangeAnswer]):
+    """One lone change. It notes locks and writes while it is computed, and takes none before that has succeeded."""
+
+    def __init__(self, leader: Leader, call: ChangeRow) -> None:
+        super().__init__()
+        self.txn: TxnId = call.txn
+        self.sender = incarnation_of(self.txn)
+        self.key: bytes = call.key
+        self.change: Any = call.change
+        self.writes: list[KeyValue] = []
+        self.locks: list[tuple[bytes, LockStrength, int]] = []
+        self.result = b""
+        self.blocker: TxnId | None = None
+        """The transaction or batch that was in its way."""
+        self.dependent = False
+        """Whether it has read what its batch has yet to commit."""
+        self._leader = leader
+
+    def read(self, key: bytes) -> bytes | None:
+        """The newest value of a key. Raises DeclinedError."""
+        return self._newest(key)[1]
+
+    def lock(self, key: bytes, strength: LockStrength) -> bytes | None:
+        """As `read`, and the key stays locked until the commit."""
+        batch = self._leader.lone.gathering
+        for holder, held in self._leader.locks.holders(key):
+            if CONFLICTS[held][strength] and (batch is None or holder != batch.txn):
+                self.blocker = holder
+                raise DeclinedError
+        version, value = self._newest(key)
+        self.locks.append((key, strength, version))
+        return value
+
+    def _newest(self, key: bytes) -> Entry:
+        leader, batch = self._leader, self._leader.lone.gathering
+        if batch is not None and key in batch.values:
+            self.dependent = True
+            return batch.locks.get(key) or 0, batch.values[key]
+        newest = leader.try_newest(key, counted=False) if leader.lone.spans(key) else None
+        if newest is None:
+            commit = leader.pending.by_key.get(key)
+            self.blocker = None if commit is None else commit.txn
+            raise DeclinedError
+        return newest
+
+
+Compute: TypeAlias = Callable[[Any, Draft], bytes | ChangeDeclined]
+"""Fills a draft from a call's `change`, and returns the result for the sender. An exception declines the change."""
+
+
+class Batch(Writer):
+    """The lone changes of one entry. All of them are committed, or none. It goes by the id of the first."""
+
+    def __init__(self, leader: Leader, txn: TxnId) -> None:
+        super().__init__(leader)
+        self.txn = txn
+        self.locks: KeyTable[int] = KeyTable()
+        """Its rows, each with the version that the next write replaces."""
+        self.values: dict[bytes, bytes | None] = {}
+        self.size = 0
+        self.waiting: list[Draft] = []
+        """The changes that are computed once it has ended."""
+        self._drafts: list[Draft] = []
+        self._made: dict[TxnId, ChangeMade] = {}
+        self._receipt = b""
+
+    def add(self, draft: Draft) -> None:
+        """Take the locks and writes of a change that was just computed."""
+        for key, strength, version in draft.locks:
+            taken = self.leader.locks.acquire(key, self.txn, strength)
+            assert taken, "nobody has run since the draft found the key free"
+            self.locks[key] = version
+        for key, value in draft.writes:
+            self.values[key] = value
+        self._drafts.append(draft)
+
+    def mark(self) -> int:
+        """Set the pending commit before the timestamps are allocated (rule R1)."""
+        leader, keys = self.leader, list(self.values)
+        if leader.lone.gathering is self:
+            leader.lone.gathering = None
+        streamed = any(one.streamed is not None and one.streamed.has_any(keys) for one in leader.streams.values())
+        if leader.over or streamed or not leader.pending.add(PendingCommit(self.txn, leader.oracle.last, keys)):
+            self._end()
+            return 0
+        return len(self._drafts)
+
+    def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
+        """Order the command, unless the roster of the allocation lacks a sender (rule R8)."""
+        leader = self.leader
+        if leader.over or not all(draft.sender in leader.oracle.members for draft in self._drafts):
+            self._end()
+            return
+        writes: list[KeyValue] = []
+        times: list[Timestamp] = []
+        for place, draft in enumerate(self._drafts):
+            timestamp = timestamps[first + place]
+            self._made[draft.txn] = ChangeMade(timestamp, draft.result)
+            for write in draft.writes:
+                writes.append(write)
+                times.append(timestamp)
+        leader.pending.commits[self.txn].floor = Timestamp(times[0] - 1)
+        receipt = leader.receipts.issue(self._made, times[0])
+        self._receipt = receipt[0]
+        leader.propose(CommitEach(leader.term, writes, times, receipt), self._ordered)
+
+    def fail(self, error: DatabaseError) -> None:
+        """There are no timestamps. The ordinary way tells the clients why."""
+        self._end()
+
+    def _ordered(self, outcome: Outcome) -> None:
+        leader = self.leader
+        if outcome is Outcome.APPLIED and not leader.over:
+            leader.receipts.keep(self._receipt, self._made, leader.receipts.vacant)
+            self._announce()
+        elif outcome is Outcome.NO_ROOM:
+            leader.receipts.vacant.append(self._receipt)
+        else:
+            leader.leaders.renew(leader)  # the next tenure finds the receipt, or knows that there is none
+        self._end()
+
+    def _announce(self) -> None:
+        leader = self.leader
+        for draft in self._drafts:
+            timestamp: Timestamp = self._made[draft.txn].timestamp
+            for listener in leader.listeners:
+                listener.note([key for key, _ in draft.writes], timestamp)
+            note_superseded(leader.garbage, draft.writes, self.locks, timestamp)
+            for key, _ in draft.writes:
+                if key in self.locks:
+                    self.locks[key] = timestamp
+
+    def _end(self) -> None:
+        """Free the rows, and answer. A change without a receipt is declined."""
+        leader, lone = self.leader, self.leader.lone
+        if leader.over or lone.batches.pop(self.txn, None) is None:
+            return
+        if (commit := leader.pending.commits.get(self.txn)) is not None:
+            leader.pending.remove(commit)
+        for key in self.locks:
+            leader.locks.release(key, self.txn)
+        for draft in self.waiting:  # first, because an answered client may send its next change at once
+            draft.writes, draft.locks, draft.blocker, draft.dependent = [], [], None, False
+            lone.compute(draft)
+        for draft in self._drafts:
+            lone.conclude(draft, leader.receipts.answers.get(draft.txn, DECLINED))
+        leader.changed.send()
+
+
+class LoneChanges:
+    """The lone changes of one tenure that have no answer yet."""
+
+    def __init__(self, leader: Leader) -> None:
+        self.running: dict[TxnId, Draft] = {}
+        self.batches: dict[TxnId, Batch] = {}
+        self.gathering: Batch | None = None
+        """The batch that takes further changes until the next turn."""
+        self._leader = leader
+        self._start: bytes = leader.descriptor.span.start
+        self._end: bytes = leader.descriptor.span.end
+
+    def spans(self, key: bytes) -> bool:
+        """Whether a key lies in the shard."""
+        return self._start <= key < self._end
+
+    def compute(self, draft: Draft) -> None:
+        """Compute a change. It then joins the gathering batch, waits for an earlier one, or has its answer."""
+        leader = self._leader
+        if leader.over:
+            return
+        try:
+            result = tried(leader.leaders.compute, draft.change, draft)
+        except Exception as error:  # noqa: BLE001
+            failures.note(error)
+            result = DECLINED
+        if draft.blocker is not None and draft.blocker in self.batches:
+            self.batches[draft.blocker].waiting.append(draft)
+        elif draft.blocker is not None:
+            self.conclude(draft, HELD)
+        elif not isinstance(result, bytes):
+            self.conclude(draft, result)
+        elif not draft.writes:  # this answer is a read, which must not rest on what may never be committed
+            self.conclude(draft, DECLINED if draft.dependent else ChangeMade(Timestamp(0), result))
+        else:
+            draft.result = result
+            self._gather(draft)
+
+    def _gather(self, draft: Draft) -> None:
+        size, batch = size_of(draft.writes) + len(draft.result), self.gathering
+        if size > CHANGE_BYTES_MAX or not all(self.spans(key) for key, _ in draft.writes):
+            self.conclude(draft, DECLINED)
+            return
+        if batch is None:
+            batch = self.batches[draft.txn] = Batch(self._leader, draft.txn)
+        batch.add(draft)
+        batch.size += size
+        self.gathering = batch if batch.size < COMMAND_BYTES_MAX else None
+        if batch.txn == draft.txn:
+            self._leader.leaders.allocation.add(batch)
+        else:
+            self._leader.leaders.host.turns.want()  # the pace of turns follows the number of changes
+
+    def conclude(self, draft: Draft, answer: ChangeAnswer) -> None:
+        """Answer a change for good, also one that has written nothing."""
+        self.running.pop(draft.txn, None)
+        self._leader.receipts.answers[draft.txn] = answer
+        draft.settle(answer)
+
+    def end(self) -> None:
+        """The tenure is over, so the senders ask the next leader for their receipts."""
+        while self.running:
+            self.running.popitem()[1].settle(MovedError())
+
+
+def change_row(leader: Leader, call: ChangeRow) -> Handled[ChangeAnswer]:
+    """Begin a lone change, unless the call is a copy."""
+    for confirmed in call.confirmed:
+        leader.receipts.confirm(confirmed)
+    txn: TxnId = call.txn
+    if txn in leader.lone.running or not leader.receipts.is_new(txn):
+        return find_receipt(leader, call)
+    leader.count(call.key)
+    draft = leader.lone.running[txn] = Draft(leader, call)
+    leader.lone.compute(draft)
+    return draft
+
+
+async def find_receipt(leader: Leader, call: ChangeRow | FindReceipt) -> ChangeAnswer:
+    """The answer of a lone change, once it has ended. One that has not arrived is declined from now on."""
+    while call.txn in leader.lone.running:
+        await leader.changed.wait()
+    leader.check()
+    if incarnation_of(call.txn) not in leader.oracle.members:  # its receipt may have gone
+        raise declared_dead()
+    if call.txn not in leader.receipts.answers and not leader.receipts.whole:
+        raise StorageError(f"the receipts of shard {leader.replica.id} cannot be read", "XX001")
+    return leader.receipts.answers.setdefault(call.txn, DECLINED)

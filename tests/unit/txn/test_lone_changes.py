@@ -1,0 +1,140 @@
+"""Lone changes at their leader: what shares an entry, what is declined, and what becomes of the receipts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from shardforge.adapters.clock import SystemClock
+from shardforge.config import Config
+from shardforge.errors import QueryError
+from shardforge.ids import COUNTER_BITS, is_later
+from shardforge.shard.descriptor import META_START
+from shardforge.shard.leader.lone_changes import CHANGE_BYTES_MAX, Draft
+from shardforge.shard.leader.messages import DECLINED, HELD, ChangeAnswer, ChangeMade
+from shardforge.storage import mvcc
+from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
+from shardforge.txn.lone_change import LoneChange
+from shardforge.versions import ClusterVersion
+from tests.asynchronous import given_by
+from tests.inline import Inline
+from tests.stores import LoneStore, open_store
+
+A, B = b"h\x00\x00a", b"h\x00\x00b"
+
+
+def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
+    async def run() -> None:
+        store = await open_store(None, Config(), SystemClock(), Inline())
+        store.host.gate.version = ClusterVersion.V0_4
+        store.services.leaders.compute = lambda change, draft: change(draft)
+        try:
+            await test(store)
+            assert (store.metrics()["locks_held"], store.metrics()["commit_marks"]) == (0, 0)
+        finally:
+            await store.close()
+
+    asyncio.run(run())
+
+
+def append(draft: Draft) -> bytes:
+    value = (draft.lock(draft.key, LockStrength.NO_KEY_UPDATE) or b"") + b"x"
+    draft.writes.append((draft.key, value))
+    return value
+
+
+def look(draft: Draft) -> bytes:
+    return draft.read(draft.key) or b""
+
+
+def send(store: LoneStore, key: bytes, change: Callable[[Draft], bytes] = append) -> asyncio.Future[ChangeAnswer]:
+    answer = asyncio.get_running_loop().create_future()
+    LoneChange(store.coordinator, store.coordinator.lone_shard(key), key, answer.set_result).send(change)
+    return answer
+
+
+@given_by(on_store)
+async def test_changes_of_one_row_share_an_entry_and_keep_their_versions(store: LoneStore) -> None:
+    leader = store.router.shard_of(A).leader
+    before = leader.replica.applied
+    made = await asyncio.gather(*(send(store, A) for _ in range(3)))
+    assert leader.replica.applied == before + 1
+    first, second, third = (one.timestamp for one in made)
+    assert [mvcc.read(leader.engine, A, at) for at in (first, second, third)] == [b"x", b"xx", b"xxx"]
+    assert [(one.since, one.version) for one in leader.garbage] == [(second, first), (third, second)]
+
+
+@given_by(on_store)
+async def test_a_change_waits_for_the_batch_that_has_its_row(store: LoneStore) -> None:
+    def large(draft: Draft) -> bytes:
+        return append(draft).ljust(CHANGE_BYTES_MAX - 1000)
+
+    replica = store.router.shard_of(A).leader.replica
+    before = replica.applied
+    made = await asyncio.gather(*(send(store, A, large) for _ in range(12)))
+    assert [len(one.result.strip()) for one in made] == list(range(1, 13))
+    assert replica.applied == before + 3
+
+
+@given_by(on_store)
+async def test_nothing_is_told_of_a_value_that_is_not_committed(store: LoneStore) -> None:
+    _, seen = await asyncio.gather(send(store, A), send(store, A, look))
+    assert seen == DECLINED
+    assert await send(store, A, look) == ChangeMade(0, b"x")
+
+
+@given_by(on_store)
+async def test_only_a_conflicting_lock_declines(store: LoneStore) -> None:
+    holder = store.coordinator.begin(Isolation.READ_COMMITTED)
+    await holder.lock([A], LockStrength.SHARE, WaitPolicy.BLOCK)
+    await holder.lock([B], LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
+    assert await send(store, A) == HELD
+    assert (await send(store, B)).result == b"x"
+    await holder.rollback()
+
+
+@given_by(on_store)
+async def test_a_declined_change_leaves_nothing_and_spares_its_batch(store: LoneStore) -> None:
+    def fails(draft: Draft) -> bytes:
+        raise QueryError(f"{append(draft)} is too long", "22001")
+
+    def writes_elsewhere(draft: Draft) -> bytes:
+        draft.writes.append((META_START + b"entry", b""))
+        return append(draft)
+
+    def is_large(draft: Draft) -> bytes:
+        return append(draft) * CHANGE_BYTES_MAX
+
+    answers = await asyncio.gather(*(send(store, A, one) for one in (fails, append, writes_elsewhere, is_large)))
+    assert [answer == DECLINED for answer in answers] == [True, False, True, True]
+    assert await store.coordinator.read_latest(A) == b"x"
+
+
+@given_by(on_store)
+async def test_confirmed_receipts_go_without_entries_of_their_own(store: LoneStore) -> None:
+    leader = store.router.shard_of(A).leader
+    before = leader.replica.applied
+    for _ in range(20):
+        await asyncio.gather(send(store, A), send(store, B))
+    assert (len(mvcc.receipts(leader.engine)), len(leader.receipts.answers)) == (1, 2)
+    assert leader.replica.applied == before + 20
+
+
+@pytest.mark.parametrize("iterations", range(6))
+def test_the_end_of_a_tenure_leaves_no_doubt(iterations: int) -> None:
+    async def test(store: LoneStore) -> None:
+        sent = send(store, A)
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        store.services.leaders.renew(store.router.shard_of(A).leader)
+        answer = await sent
+        assert await store.coordinator.read_latest(A) == (None if answer == DECLINED else answer.result)
+
+    on_store(test)
+
+
+def test_ids_keep_their_order_where_the_counter_wraps() -> None:
+    first, last = 7 << COUNTER_BITS, (8 << COUNTER_BITS) - 1
+    assert (is_later(first, last), is_later(last, first), is_later(last, last)) == (True, False, False)
