@@ -8,8 +8,10 @@ from unittest.mock import patch
 
 import pytest
 
+from shardforge.errors import QueryError
 from shardforge.server.pgwire.connection import Connection
 from shardforge.server.pgwire.flow import Flow
+from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.messages import LockRow, OnePhaseCommit, ReadKeys
 from shardforge.sql.session.parked_rows import ParkedChange
 from shardforge.sql.session.session import Session
@@ -53,6 +55,21 @@ async def a_lock_is_cancelled_while_its_grant_travels(s: Stage) -> None:
     await moment()
     assert await s.other.outcome(lock(s.a)) == "ok"
     await s.client.run("COMMIT")
+
+
+async def a_row_gets_free_amid_a_cancel_at_its_leader(s: Stage) -> None:
+    holder, waiter = await s.cluster.session(2), await s.cluster.session(2)
+    for iterations in range(5):
+        await holder.run("BEGIN", add(s.a))
+        update = waiter.start("BEGIN", "SAVEPOINT before", add(s.a))
+        await moment()
+        waiter.driver._connection.interrupt(QueryError("canceled", "57014"))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        await holder.run("ROLLBACK")
+        await update
+        await waiter.run("ROLLBACK")
+        assert await holder.outcome(lock(s.a)) == "ok"
 
 
 async def a_wait_for_a_row_ends_in_three_ways(s: Stage) -> None:
@@ -121,6 +138,7 @@ async def the_server_ends_amid_a_commit(s: Stage) -> None:
 async def one_after_the_other(s: Stage) -> None:
     """They share a cluster, which takes longer to start than they take."""
     await a_lock_is_cancelled_while_its_grant_travels(s)
+    await a_row_gets_free_amid_a_cancel_at_its_leader(s)
     await a_wait_for_a_row_ends_in_three_ways(s)
     await a_commit_outlasts_its_timeout(s)
     await a_pipeline_grows_behind_a_read(s)
@@ -138,6 +156,10 @@ MUTANTS = {
     "a cancelled lock is kept": (
         a_lock_is_cancelled_while_its_grant_travels,
         patch.object(ParkedChange, "give_up", lambda parked: parked._awaited.give_up()),
+    ),
+    "a cancelled call stays in the queue": (
+        a_row_gets_free_amid_a_cancel_at_its_leader,
+        mutated(LocalLeader.try_unlock, "self.leader.end_wait(txn)", "pass"),
     ),
     "a session ends without its parked statement": (
         a_client_leaves_amid_its_commit,

@@ -79,6 +79,7 @@ class LocalLeader:
         """Weaken a lock, or release it."""
         holder = self.leader.holders.get(txn)
         if holder is not None and self.leader.open:
+            self.leader.end_wait(txn)  # a call that was given up stays in the row's queue until its task runs
             self.leader.give_back(holder, key, kept)
         return self.leader.open
 
