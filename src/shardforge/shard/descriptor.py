@@ -81,20 +81,10 @@ def initial_shards(count: int, voters: Sequence[NodeId]) -> list[ShardDescriptor
 
 
 def tiles(shards: Iterable[ShardDescriptor]) -> bool:
-    """Whether the shards cover the key space, each key once."""
+    """Whether the shards cover the key space, each key once, and none is empty."""
     at = KEY_SPACE_START
     for span in sorted(shard.span for shard in shards):
-        if span.start != at:
+        if not at == span.start < span.end:
             return False
         at = span.end
     return at == KEY_SPACE_END
-
-
-def check_tiling(shards: Iterable[ShardDescriptor]) -> None:
-    """Assert that the shards cover the key space, each key once."""
-    at = KEY_SPACE_START
-    for shard in sorted(shards, key=lambda shard: shard.span):
-        assert shard.span.start == at, f"gap or overlap before shard {shard.id}"
-        assert shard.span.end > at, f"shard {shard.id} is empty"
-        at = shard.span.end
-    assert at == KEY_SPACE_END, "the key space is not covered"

@@ -96,8 +96,8 @@ class Host:
         self._clock = clock
         self._replicas: dict[ShardId, Replica] = {}
         self._listeners: list[Callable[[Replica], None]] = []
-        self._split_listeners: list[Callable[[Replica, Replica], None]] = []
-        self._merge_listeners: list[Callable[[Replica], None]] = []
+        self.reshape_listeners: list[Callable[[Replica], None]] = []
+        """Before anything else happens, each gets the child of a split, or the replica that a merge has enlarged."""
         self._heard = Signal()
         self.scrub = Scrub(lambda: self.replicas, clock, blocking, randomness, options.scrub_rate)
         self._started = self._closing = False
@@ -294,25 +294,12 @@ class Host:
         """Call the listener no more."""
         self._listeners.remove(listener)
 
-    def listen_to_splits(self, listener: Callable[[Replica, Replica], None]) -> None:
-        """Have `listener` called with parent and child whenever a replica was split, before anything else happens."""
-        self._split_listeners.append(listener)
-
-    def unlisten_to_splits(self, listener: Callable[[Replica, Replica], None]) -> None:
-        """Call the listener no more."""
-        self._split_listeners.remove(listener)
-
-    def listen_to_merges(self, listener: Callable[[Replica], None]) -> None:
-        """Have `listener` called with a replica whenever another shard became a part of its, before anything else."""
-        self._merge_listeners.append(listener)
-
-    def unlisten_to_merges(self, listener: Callable[[Replica], None]) -> None:
-        """Call the listener no more."""
-        self._merge_listeners.remove(listener)
-
     def _merged(self, replica: Replica) -> None:
         self.counters.merges += 1
-        for listener in list(self._merge_listeners):
+        self._reshaped(replica)
+
+    def _reshaped(self, replica: Replica) -> None:
+        for listener in list(self.reshape_listeners):
             listener(replica)
         self._changed(replica)
 
@@ -336,9 +323,7 @@ class Host:
             low, high = parent.descriptor.span, shard.span
             parent.compactions.want(mvcc.everything_of(high.start, high.end))
             child.compactions.want(mvcc.everything_of(low.start, low.end))
-        for listener in list(self._split_listeners):
-            listener(parent, child)
-        self._changed(child)
+        self._reshaped(child)
 
     def _keeps_logs(self) -> bool:
         return any(replica.commit_index <= FIRST for replica in self._replicas.values() if replica.descriptor.epoch > 1)

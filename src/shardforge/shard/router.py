@@ -9,7 +9,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from typing import Generic, Protocol, TypeVar
 
-from shardforge.shard.descriptor import ShardDescriptor, check_tiling
+from shardforge.shard.descriptor import ShardDescriptor, tiles
 
 
 class Routed(Protocol):
@@ -35,7 +35,7 @@ class Router(Generic[R]):
     def replace(self, shards: Iterable[R]) -> None:
         """Install a new map."""
         ordered = sorted(shards, key=lambda shard: shard.descriptor.span)
-        check_tiling(shard.descriptor for shard in ordered)
+        assert tiles(shard.descriptor for shard in ordered), "each key has one shard"
         self.generation += 1
         self._shards = ordered
         self._starts = [shard.descriptor.span.start for shard in ordered]

@@ -263,7 +263,7 @@ class SimNode:
         )
         host.open(list(self._shards.values()))
         self._held = set(self._shards)
-        host.listen_to_splits(lambda _, child: self._held.add(child.id))
+        host.reshape_listeners.append(lambda replica: self._held.add(replica.id))
         self.host = host
         retention_us = round(self._config.storage.gc_retention_sec * 1e6)
         services = ShardServices(

@@ -38,7 +38,7 @@ from shardforge.shard.command import (
     intent_at,
     record_of,
 )
-from shardforge.shard.descriptor import ShardDescriptor, Span, check_tiling, initial_shards
+from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards, tiles
 from shardforge.shard.files import MemoryFiles
 from shardforge.shard.leader.marks import Pending, PendingCommit, Phase
 from shardforge.shard.log import MemoryLog
@@ -73,7 +73,7 @@ class Routed:
 @pytest.mark.parametrize("count", [1, 3, 16, 64])
 def test_initial_shards_tile_the_key_space_at_bucket_boundaries(count):
     shards = initial_shards(count, ONE)
-    check_tiling(shards)
+    assert tiles(shards)
     assert shards[0].id == META_SHARD
     assert len(shards) == count + 1
     router = Router([Routed(shard) for shard in shards])
@@ -87,8 +87,7 @@ def test_initial_shards_tile_the_key_space_at_bucket_boundaries(count):
 
 
 def test_a_gap_between_shards_is_refused():
-    with pytest.raises(AssertionError):
-        check_tiling([ShardDescriptor(1, Span(b"", b"h")), ShardDescriptor(2, Span(b"i", b"t"))])
+    assert not tiles([ShardDescriptor(1, Span(b"", b"h")), ShardDescriptor(2, Span(b"i", b"t"))])
 
 
 def test_a_span_is_cut_at_shard_boundaries():

@@ -52,23 +52,13 @@ class ShardRow(msgspec.Struct, frozen=True, array_like=True):
         return self.heir != NOBODY and not self.ended
 
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(ShardRow)
+encode_row: Final = msgspec.msgpack.Encoder().encode
+decode_row: Final = msgspec.msgpack.Decoder(ShardRow).decode
 
 
 def shard_key(shard: ShardId) -> bytes:
     """Where a shard's row is kept."""
     return meta_key("shards", shard)
-
-
-def encode_row(row: ShardRow) -> bytes:
-    """A row as it is kept."""
-    return _encoder.encode(row)
-
-
-def decode_row(value: bytes) -> ShardRow:
-    """A row from its stored form."""
-    return _decoder.decode(value)
 
 
 def row_of(descriptor: ShardDescriptor) -> ShardRow:

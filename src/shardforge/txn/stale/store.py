@@ -45,8 +45,7 @@ class StaleStore:
         self.router = self._replicas.router
         self.coordinator = Coordinator(services.client, services.oracle, None, Snapshots(), LockWaits())
         self.coordinator.stale = self._replicas
-        host.listen_to_splits(self._on_reshaping)
-        host.listen_to_merges(self._on_reshaping)
+        host.reshape_listeners.append(self._on_reshaping)
         self.advance()
 
     def _shards(self) -> list[ShardReader]:
@@ -69,15 +68,14 @@ class StaleStore:
         self.router.replace(self._shards())
         return True
 
-    def _on_reshaping(self, *_replicas: Replica) -> None:
+    def _on_reshaping(self, _replica: Replica) -> None:
         """A split or a merge: what was found in one shard is another's from here on, at every earlier timestamp too."""
         if self.host.whole:
             self.router.replace(self._shards())
 
     async def end(self) -> None:
         """Stop listening to the shards."""
-        self.host.unlisten_to_splits(self._on_reshaping)
-        self.host.unlisten_to_merges(self._on_reshaping)
+        self.host.reshape_listeners.remove(self._on_reshaping)
 
     # ---- how far it is ---------------------------------------------------------------------------
 
