@@ -127,9 +127,11 @@ async def a_change_of_one_row_waits_for_ddl(cluster):
 
 async def a_row_is_locked_before_the_announcement(cluster):
     two, three = await changer_and_user(cluster)
-    await cluster.lead(1 if 1 in cluster.ids_in(1) else 2, 3)
     await two.run(*RENAME)
-    row = await begin(three.rows("UPDATE t SET n = n + 1 WHERE id = $1 RETURNING n, m::text", 1))
+    change = "UPDATE t SET n = n + 1 WHERE id = $1 RETURNING n, m::text"
+    await three.run("BEGIN")
+    await three.rows(change, 0)  # only a statement that is planned goes on from its reply
+    row = await begin(three.rows(change, 1))
     await commit_unannounced(cluster, two)
     assert await row == [(2, "new")]
 
