@@ -79,7 +79,7 @@ def test_reads_and_scans(rocks: RocksEngine, model: Model, timestamp: int, bound
             assert version == (None if found is None else (key, *found))
             assert mvcc.read(reader, key, timestamp) == (None if found is None else found[1])
             newest = visible(model, key, INFINITY)
-            assert mvcc.newest(reader, key) == (None if newest is None else (key, *newest))
+            assert mvcc.version_at(reader, key, INFINITY) == (None if newest is None else (key, *newest))
             if found is not None and found[1] is not None and start <= key < end:
                 expected.append((key, *found))
         assert list(mvcc.scan(reader, start, end, timestamp)) == expected
@@ -110,7 +110,7 @@ def test_a_change_behind_many_removed_keys_is_not_taken_for_an_insert(tmp_path: 
 @given(model=WRITES, run=st.lists(st.sampled_from(KEYS), min_size=1, unique=True).map(sorted))
 def test_newest_versions_of_a_run_of_keys(rocks: RocksEngine, model: Model, run: list[bytes]) -> None:
     for engine in engines(rocks, model):
-        newest = {key: mvcc.newest(engine, key) for key in run}
+        newest = {key: mvcc.version_at(engine, key, INFINITY) for key in run}
         assert mvcc.newest_of_run(engine, run) == {key: found for key, found in newest.items() if found is not None}
 
 
@@ -215,7 +215,7 @@ def test_a_cached_version_is_the_newest_one(steps: list[tuple[str, bytes, int, b
     engine, cache = MemoryEngine(), NewestCache(CacheMemory(capacity))
 
     def from_engine(key: bytes) -> tuple[int, bytes | None]:
-        version = mvcc.newest(engine, key)
+        version = mvcc.version_at(engine, key, INFINITY)
         return ABSENT if version is None else (version.timestamp, version.value)
 
     taken: dict[bytes, tuple[tuple[int, bytes | None], int]] = {}

@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.ids import ShardId, Timestamp, TxnId
+from shardforge.ids import INFINITY, ShardId, Timestamp, TxnId
 from shardforge.shard.application import Application
 from shardforge.shard.command import (
     AbortRecord,
@@ -285,7 +285,7 @@ class Scene:
     def whole(self) -> bool:
         """Whether the transaction is everywhere or nowhere, as its coordinator says."""
         places = zip(self.engines, (_ANCHOR, _OTHER), strict=True)
-        there = [mvcc.newest(engine, key) is not None for engine, key in places]
+        there = [mvcc.version_at(engine, key, INFINITY) is not None for engine, key in places]
         return there == [self.answer is Outcome.APPLIED] * 2
 
 

@@ -213,13 +213,8 @@ def change_at(engine: Engine, key: bytes, timestamp: int) -> tuple[bytes | None,
         walk.close()
 
 
-def newest(reader: Reader, key: bytes) -> Version | None:
-    """The newest version, a tombstone included; None if the key never was (or is collected)."""
-    return version_at(reader, key, INFINITY)
-
-
 def newest_entry(outline: Outline, key: bytes) -> tuple[int, bytes | None]:
-    """The timestamp and the value of `newest`; 0 and None if there is none. Every miss of the row cache comes here."""
+    """The timestamp and the value of the newest version; 0 and None if the key never was, or is collected."""
     prefix = b"v" + key
     found = outline.first(prefix + _NEWEST, prefix + _AFTER_OLDEST)
     if found is None:

@@ -6,7 +6,7 @@ engine. Two generations stand in for least-recently-used: a hit in the old one m
 young one; when the young ones of all caches that share a `CacheMemory` have filled half of it, they become the
 old ones. What was in those is freed little by little: all at once would hold up the event loop.
 
-Invariant: for every entry of the shard's keys, its version equals `mvcc.newest` of the engine, unless that version
+Invariant: for every entry of the shard's keys, its version equals `mvcc.newest_entry`, unless that version
 was collected (then it is a tombstone here and absent there: both read as "no row").
 """
 

@@ -165,7 +165,7 @@ def test_a_value_is_refused_without_all_its_fragments_or_in_another_term(there: 
         assert applied(engine, 1, Fragment(1, b"name", number, b"part")) is Outcome.APPLIED
     last = Assemble(b"name", 2, 0, Commit(TxnId(1), Timestamp(5), 1, [(KEYS[0], b"")]))
     assert applied(engine, term, last) is Outcome.REFUSED
-    assert mvcc.newest(engine, KEYS[0]) is None
+    assert mvcc.version_at(engine, KEYS[0], INFINITY) is None
     assert engine.first(*mvcc.FRAGMENTS) is None
 
 

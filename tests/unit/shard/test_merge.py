@@ -14,7 +14,7 @@ import pytest
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, QueryError
-from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
+from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp, TxnId
 from shardforge.node.controller import shard_map
 from shardforge.node.shard_leaders import ORDER
 from shardforge.shard.application import Application
@@ -108,7 +108,7 @@ def test_nothing_changes_a_sealed_shard_but_a_seal() -> None:
     assert machine.sealed
     assert machine.apply(Seal(MERGE_ATTEMPT + 1, sealed=False), _commit(HIGH, 8)) == [APPLIED, APPLIED]
     assert mvcc.version_at(machine.engine, HIGH, 7) == mvcc.Version(HIGH, 5, b"x")
-    assert mvcc.newest(machine.engine, HIGH) == mvcc.Version(HIGH, 8, b"x")
+    assert mvcc.version_at(machine.engine, HIGH, INFINITY) == mvcc.Version(HIGH, 8, b"x")
 
 
 def test_what_is_absorbed_is_the_shards_with_the_merge() -> None:
@@ -129,8 +129,8 @@ def test_what_an_earlier_attempt_left_goes_first() -> None:
     machine.apply(_absorb(_version(stale, 4)))
     machine.apply(_absorb(_version(stale, 3), first=False), _absorb(_version(HIGH, 5)))
     machine.apply(_merge())
-    assert mvcc.newest(machine.engine, stale) is None
-    assert mvcc.newest(machine.engine, HIGH) is not None
+    assert mvcc.version_at(machine.engine, stale, INFINITY) is None
+    assert mvcc.version_at(machine.engine, HIGH, INFINITY) is not None
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_a_merge_of_another_state_or_serving_term_is_refused(command: Command) -
     machine = Machine(LEFT)
     assert machine.apply(_commit(LOW, 5), command) == [APPLIED, REFUSED]
     assert machine.shard == LEFT
-    assert mvcc.newest(machine.engine, LOW) is not None
+    assert mvcc.version_at(machine.engine, LOW, INFINITY) is not None
 
 
 # ---- a store that goes on ------------------------------------------------------------------------------

@@ -18,7 +18,7 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.encoding.keys import bucket_boundary, meta_key, range_prefix
 from shardforge.errors import ConsensusError, StorageError, TransactionError
-from shardforge.ids import META_SHARD, NodeId
+from shardforge.ids import INFINITY, META_SHARD, NodeId
 from shardforge.node.reports import Meter, report_of
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.application import Application
@@ -118,7 +118,7 @@ def test_an_entry_of_another_term_is_refused():
         CommitRecord(9, 10, 1, A, (), [(B, b"x")]),
     )
     assert applied(engine, 1, 2, *commands) == [Outcome.REFUSED] * 3
-    assert mvcc.newest(engine, A) is None
+    assert mvcc.version_at(engine, A, INFINITY) is None
     assert intent_at(engine, B) is None
     assert applied_of(engine).index == 1
 
@@ -130,7 +130,7 @@ def test_the_first_record_stands():
         Outcome.REFUSED,
     ]
     assert not record_of(engine, A, 7).committed
-    assert mvcc.newest(engine, B) is None
+    assert mvcc.version_at(engine, B, INFINITY) is None
     applied(engine, 2, 1, Forget(7, A))
     assert applied(engine, 3, 1, CommitRecord(7, 10, 1, A, (), []), AbortRecord(7, A)) == [
         Outcome.APPLIED,
@@ -332,7 +332,7 @@ async def test_an_engine_that_refuses_to_write_is_opened_again_and_has_everythin
     async with asyncio.timeout(10):
         while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-    assert mvcc.newest(again.engine, A).value == b"kept"
+    assert mvcc.version_at(again.engine, A, INFINITY).value == b"kept"
     await write(store, {A: b"again"})
     assert store.router.shard_of(A).leader.replica is again
     await store.close()
@@ -380,8 +380,12 @@ async def test_writes_go_on_when_a_compaction_has_met_damage(tmp_path):
         await write(store, {large: b"and again"})
     assert replica.failure is None
     assert replica.damage is not None, "another replica is to take its place"
-    assert mvcc.newest(replica.engine, large).value == b"and again"
-    assert mvcc.newest(replica.engine, small).value == mvcc.newest(reader, small).value == b"newest"
+    assert mvcc.version_at(replica.engine, large, INFINITY).value == b"and again"
+    assert (
+        mvcc.version_at(replica.engine, small, INFINITY).value
+        == mvcc.version_at(reader, small, INFINITY).value
+        == b"newest"
+    )
     await store.close()
     blocking.close()
     data.close()
@@ -397,7 +401,7 @@ async def test_an_engine_that_a_compaction_stopped_gets_from_the_log_what_was_on
     await write(store, {second: b"only in memory"})
     replica.engine.spoiled, replica.engine.compacted_damage = frozenset((b"spoiled",)), True
     await write(store, {third: b"after"})
-    found = [mvcc.newest(replica.engine, key).value for key in (first, second, third)]
+    found = [mvcc.version_at(replica.engine, key, INFINITY).value for key in (first, second, third)]
     assert found == [b"flushed", b"only in memory", b"after"]
     await store.close()
     blocking.close()
@@ -428,7 +432,7 @@ async def test_a_log_whose_sync_failed_is_opened_again_when_the_disk_is_well(tmp
     async with asyncio.timeout(10):
         while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-    assert mvcc.newest(again.engine, A).value in (b"kept", b"lost, or not")
+    assert mvcc.version_at(again.engine, A, INFINITY).value in (b"kept", b"lost, or not")
     await store.close()
     blocking.close()
     data.close()

@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from msgspec.structs import replace
 
 from shardforge.encoding import keys
+from shardforge.encoding.colocated_keys import ColocatedKeys
 from shardforge.encoding.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end, range_prefix
 from shardforge.encoding.storedtypes import kind_of
 from shardforge.errors import unsupported
@@ -179,9 +180,7 @@ class IndexSpace:
             rest = [*self._rest, *range(len(self.columns), len(self.columns) + len(suffix))]
             all_columns = [*self.columns, *suffix]
             encode = keys.key_encoder([all_columns[place] for place in rest])
-            oids, number, index = self._shard_oids, self._number, self.index.number
-            pick = _picker(rest)
-            return lambda values, shard: keys.colocated_prefix(shard, oids, number, index) + encode(pick(values))
+            return ColocatedKeys(self._shard_oids, self._number, self.index.number, rest, encode).key
         columns = [*self.columns, *suffix]
         if self.kind == "range":
             direct = keys.key_encoder(columns, range_prefix(self._number, self.index.number))

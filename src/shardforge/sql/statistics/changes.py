@@ -12,9 +12,11 @@ from typing import Final
 
 from shardforge.ids import INFINITY, Timestamp
 
-_PRIMARY: Final = (1).to_bytes(4)
+_PRIMARY: Final = b"\0\0\0\1"
 """The number of the index that holds the rows, as keys have it."""
-_RANGE, _HASH, _COLOCATED = b"rhg"
+_RANGE: Final = ord("r")
+_HASH: Final = ord("h")
+_COLOCATED: Final = ord("g")
 _LANDMARKS_MAX: Final = 256
 
 
@@ -54,8 +56,8 @@ class ChangeCounts:
         self.begun = asyncio.Event()
         """Set when a tally is made."""
         self.commits = 0
-        self.colocated: dict[int, tuple[bytes, Callable[[bytes], bool]]] = {}
-        """For each colocated table: bytes that its keys contain, and the test that makes sure."""
+        self.colocated: dict[int, Callable[[bytes], bool]] = {}
+        """For each colocated table: whether a key is one of its rows."""
 
     def of(self, number: int) -> Tally:
         """The tally of a table."""
@@ -67,7 +69,7 @@ class ChangeCounts:
 
     def add_colocated(self, number: int, owns: Callable[[bytes], bool]) -> None:
         """Count the keys of a colocated table. They have its number behind a shard key of any length."""
-        self.colocated[number] = number.to_bytes(4) + _PRIMARY, owns
+        self.colocated[number] = owns
 
     def forget(self, number: int) -> None:
         """A table's storage has gone."""
@@ -80,9 +82,9 @@ class ChangeCounts:
         for key in keys:
             kind = key[0]
             if kind == _RANGE and key[5:9] == _PRIMARY:
-                number = int.from_bytes(key[1:5])
+                number = _number_at(key, 1)
             elif kind == _HASH and key[7:11] == _PRIMARY:
-                number = int.from_bytes(key[3:7])
+                number = _number_at(key, 3)
             elif kind != _COLOCATED or not (number := self._colocated_number(key)):
                 continue
             tally = self.tallies.get(number) or self.of(number)
@@ -106,7 +108,15 @@ class ChangeCounts:
             self.on_alarm(number)
 
     def _colocated_number(self, key: bytes) -> int:
-        for number, (place, owns) in self.colocated.items():
-            if place in key and owns(key):
+        at = key.find(_PRIMARY, 4)
+        while at >= 0:  # the shard key may have the same bytes
+            number = _number_at(key, at - 4)
+            owns = self.colocated.get(number)
+            if owns is not None and owns(key):
                 return number
+            at = key.find(_PRIMARY, at + 1)
         return 0
+
+
+def _number_at(key: bytes, at: int) -> int:
+    return key[at] << 24 | key[at + 1] << 16 | key[at + 2] << 8 | key[at + 3]

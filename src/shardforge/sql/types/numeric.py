@@ -187,7 +187,7 @@ def receive_numeric(data: bytes) -> Decimal:
     value = Decimal(number).scaleb(4 * (weight - count + 1), EXACT)
     # Excess digits are cut, not rounded, as numeric_recv does.
     value = value.quantize(quantum(scale), "ROUND_DOWN", EXACT)
-    return checked(value.copy_negate() if sign else value)
+    return value.copy_negate() if sign and value else value  # no weight of 16 bits overflows
 
 
 def send_numeric(value: Decimal) -> bytes:

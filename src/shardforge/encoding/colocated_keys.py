@@ -1,0 +1,35 @@
+"""The keys of tables with a shard key, made in compiled code. `keys` describes their bytes. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from shardforge.encoding.keys import KeyEncoder, colocated_prefix
+
+
+class ColocatedKeys:
+    """Encodes the entries of an index whose keys begin with the shard key."""
+
+    def __init__(
+        self, shard_oids: list[int], table_id: int, index_id: int, rest: list[int], encode: KeyEncoder
+    ) -> None:
+        """`rest` has the places of the values behind the prefix, which `encode` takes."""
+        self._oids = shard_oids
+        self._table_id = table_id
+        self._index_id = index_id
+        self._rest = rest
+        self._encode = encode
+        self._last: tuple[object, bytes] = None, b""
+        """The last shard key that was one integer, with its prefix. A transaction mostly stays with one."""
+
+    def key(self, values: Sequence[Any], shard: Sequence[Any]) -> bytes:
+        """The key of one entry."""
+        only = shard[0]
+        is_integer = len(self._oids) == 1 and type(only) is int  # equal values of other types may have other keys
+        last, prefix = self._last
+        if not is_integer or only != last:
+            prefix = colocated_prefix(shard, self._oids, self._table_id, self._index_id)
+            if is_integer:
+                self._last = only, prefix
+        return prefix + self._encode([values[place] for place in self._rest])
