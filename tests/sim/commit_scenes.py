@@ -129,7 +129,7 @@ def assert_fails(scene: Scene, *changes: AbstractContextManager[object]) -> None
             stack.enter_context(change)
         with pytest.raises(AssertionError) as noticed:
             play(scene)
-    assert noticed.traceback[-1].path.parent == Path(__file__).parent
+    assert noticed.traceback[-1].path.is_relative_to(Path(__file__).parent)
 
 
 # ---- reads and timestamps (R1, R2) -------------------------------------------------------------------

@@ -92,6 +92,7 @@ def test_only_a_lone_statement_that_nobody_has_heard_of_is_repeated(monkeypatch:
             await one.run("UPDATE t SET n = 1")
 
     monkeypatch.setattr(Coordinator, "commit", failing)
+    monkeypatch.setattr(Coordinator, "lone_shard", lambda *_: None)  # a routed change has no locks to lose
     run_scene(scene)
 
 

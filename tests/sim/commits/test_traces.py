@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.shard.leader.messages import Decide, OnePhaseCommit
+from shardforge.shard.leader.messages import ChangeRow, Decide, OnePhaseCommit
 from tests.sim.commit_scenes import Stage, moment, play
 from tests.sim.commits.trace import Trace
 from tests.sim.scenes import Held
@@ -22,9 +22,9 @@ CAST = """
 The client is at node 4, and node 1 is the controller.
 Node 2 leads shard 1, with the rows a and a2. Node 3 leads shard 2, with b and b2."""
 ADD_A, ADD_A2, ADD_B = (f"UPDATE t SET n = n + 1 WHERE id = {{{row}}}" for row in ("a", "a2", "b"))
+KEEP_A = "UPDATE t SET n = n + 0 WHERE id = {a}"
+"""It has the plan of ADD_A."""
 READ_A = "SELECT n FROM t WHERE id = {a}"
-LONE = OnePhaseCommit
-"""The call that commits a lone statement."""
 
 Script = Callable[[Trace], Awaitable[None]]
 
@@ -52,9 +52,10 @@ async def clear_up(trace: Trace) -> None:
 
 async def one_shard(trace: Trace) -> None:
     """A commit in one shard is one command of its log."""
-    trace.paragraph("A lone statement, twice")
-    await trace.run(ADD_A, ADD_A)
+    trace.paragraph("A lone statement, whose plan the leader makes after the first call")
+    await trace.run(ADD_A, ADD_A, ADD_A)
     await clear_up(trace)
+    await trace.teach(f"DELETE FROM t WHERE id = {trace.stage.cluster.ids_in(1)[1]} RETURNING n")
     trace.paragraph("Other lone statements")
     await trace.run("DELETE FROM t WHERE id = {a2} RETURNING n", ADD_A2, "INSERT INTO t VALUES ({a2}, 7)")
     await clear_up(trace)
@@ -76,8 +77,9 @@ async def two_shards(trace: Trace) -> None:
 
 async def lost_answer(trace: Trace) -> None:
     """A call whose answer is lost is sent again, and its commit is applied once (rule R5)."""
+    await trace.teach(KEEP_A)
     for title, call, statements in (
-        ("A lone statement", LONE, [ADD_A]),
+        ("A lone statement", ChangeRow, [ADD_A]),
         ("A block in one shard", OnePhaseCommit, ["BEGIN", ADD_A, "COMMIT"]),
         ("A block over two shards", Decide, ["BEGIN", ADD_A, ADD_B, "COMMIT"]),
     ):
@@ -95,8 +97,9 @@ async def new_leader(trace: Trace) -> None:
     await trace.run("BEGIN", ADD_A)
     await hand_over(trace, 1, 3)
     await trace.run("COMMIT")
+    await trace.teach(KEEP_A)
     trace.paragraph("The former leader has committed a lone statement")
-    _, running = await unanswered(trace, LONE, ADD_A)
+    _, running = await unanswered(trace, ChangeRow, ADD_A)
     await hand_over(trace, 1, 2)
     await running
     await trace.run(READ_A)
@@ -111,8 +114,9 @@ async def split(trace: Trace) -> None:
     await cluster.split(1)
     await moment()
     await trace.run("COMMIT")
+    await trace.teach(KEEP_A)
     trace.paragraph("A lone statement was committed before the split")
-    _, running = await unanswered(trace, LONE, ADD_A)
+    _, running = await unanswered(trace, ChangeRow, ADD_A)
     trace.say("shard 3 is split, and row a goes to shard 4")
     await cluster.split(3)
     await running

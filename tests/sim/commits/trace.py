@@ -24,6 +24,7 @@ from shardforge.shard.leader.reclaim import LOCK_RECLAIM
 from shardforge.shard.wire import decode_frame
 from shardforge.sim.network import RAFT, Parcel
 from shardforge.sql.execute.row_reader import RowReader
+from shardforge.sql.session.routing import messages as routed
 from tests.sim.commit_scenes import CLIENT, Stage, moment
 from tests.sim.scenes import boundary_of, now
 
@@ -31,6 +32,7 @@ HOP_SECONDS = 0.001
 TRANSACTIONS = range(1 << 42, 1 << 48)
 """The ids of a young cluster's transactions. Counts are smaller, and timestamps are larger."""
 UNTOLD = {
+    *("defined", "formats", "params", "plan", "position", "statement_us", "transaction_us"),
     *("began_us", "floor", "index", "merge_attempt", "step", "term", "timeout_ms"),
     *("horizon", "indexes", "last", "reader", "roster", "segment", "segments", "shards", "version"),
 }
@@ -60,6 +62,7 @@ class Trace:
         self._rows = {name: getattr(stage, name) for name in ("a", "a2", "b", "b2")}
         table = stage.cluster[1].instance.catalog.current("shardforge").table("public", "t")
         self._reader = RowReader(table, [table.columns[1].id])
+        self._planner = stage.cluster.direct(CLIENT)
         world = stage.cluster.world
         world.delay, world.weather.disk_seconds, world.watch = lambda: HOP_SECONDS, 0.0, self._watch
 
@@ -82,7 +85,17 @@ class Trace:
         for sql in statements:
             await self.start(sql)
 
+    async def teach(self, sql: str) -> None:
+        """Let a leader learn the plan of a statement, outside the trace."""
+        self._write()
+        written = len(self._text)
+        await self.run(sql, sql)
+        await self.stage.remove_records()
+        self._write()
+        del self._text[written:]
+
     async def _answer(self, sql: str) -> None:
+        self._planner.prepare(sql)  # or its way would depend on the protocol that the driver chooses
         try:
             rows, tag = await self.stage.client.driver.execute(sql)
         except DatabaseError as error:
@@ -128,12 +141,18 @@ class Trace:
         self._lines, self._began = [], now()
 
     def _shown(self, value: Any, field: str = "") -> str:
+        if isinstance(value, routed.PlanText):
+            return "..."
         if isinstance(value, msgspec.Struct):
             return self._message(value, nested=bool(field))
         if isinstance(value, enum.Enum):
             return value.name
         if isinstance(value, int) and value >= TRANSACTIONS.start:
             return self._number(value, field)
+        if field == "receipt":
+            return self._shown(list(msgspec.msgpack.decode(value[1])), "txns")
+        if field in ("change", "query"):
+            return self._shown(routed.decode(value), "request")
         if isinstance(value, bytes):
             return self._key(value) or "..."
         if isinstance(value, (list, tuple)):

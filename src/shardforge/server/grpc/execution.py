@@ -275,8 +275,9 @@ class _Run:
             raise _no_transaction_control(own=own)
         check_parameter_count(prepared, len(given.values))
         params = decoded(given.values, self._parameters.decoders(prepared.parameter_types, given.formats))
+        is_last = own and prepared.columns is None  # rows may still exceed the budget
         try:
-            outcome = await run_undescribed(session.run, prepared, params)
+            outcome = await run_undescribed(session.run_last if is_last else session.run, prepared, params)
         except DatabaseError as error:
             await self._check_repetition(error)
             raise

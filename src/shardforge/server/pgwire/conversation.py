@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -48,6 +48,7 @@ from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.parked import Parked
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.repetition import repeated
+from shardforge.sql.session.routing.changes import RoutedChange
 from shardforge.sql.types.encodings import UTF8
 
 if TYPE_CHECKING:
@@ -63,6 +64,10 @@ SLICE_NS: Final = 2_000_000
 """The time slice in which one client's messages are answered before the flow yields."""
 SLICE_MESSAGES: Final = 8
 """How often it is looked at the clock."""
+
+
+def _is_sync(messages: Sequence[frontend.Message], place: int) -> bool:
+    return place < len(messages) and messages[place][0] == SYNC
 
 
 class Conversation:
@@ -182,7 +187,7 @@ class Conversation:
                     return count
                 if len(body) > LARGE_BYTES:
                     return count  # it takes long in any case
-                if self._try_message(kind, body):
+                if self._try_message(kind, body, kind == EXECUTE and _is_sync(messages, count + 1)):
                     continue
                 if kind == TERMINATE or self.parked is not None:
                     return count
@@ -195,12 +200,12 @@ class Conversation:
             return count  # of a handler: nothing was done, and it fails again, or takes long
         return len(messages)
 
-    def _try_message(self, kind: int, body: bytes) -> bool:
+    def _try_message(self, kind: int, body: bytes, sync_follows: bool) -> bool:
         """Answer a message at once. False: it would wait; see `is_half_done`."""
         if kind == BIND:
             return self._extended.try_bind(body)
         if kind == EXECUTE:
-            return self._try_execute(body)
+            return self._try_execute(body, sync_follows)
         if kind == SYNC:
             return self._try_sync(body)
         if kind == QUERY:
@@ -246,7 +251,7 @@ class Conversation:
             self.timer.stop()
             if kind == EXECUTE or (self._simple.try_go_on(outcome) if kind == QUERY else self._try_ready()):
                 count = 1
-                if len(messages) > 1 and messages[1][0] == SYNC and self._try_sync(b""):
+                if _is_sync(messages, 1) and self._try_sync(b""):
                     count = 2
         except Exception as error:  # noqa: BLE001
             fast_paths.failures.note(error)  # it fails again in the flow, or takes long
@@ -328,13 +333,14 @@ class Conversation:
         if encoding != UTF8:
             body = from_client(kind, body, encoding)
         done, declined = False, len(body) > LARGE_BYTES
+        sync_follows = _is_sync(self._connection.coming, 0)
         if not declined:
             try:
-                done = yielding.tried(self._try_message, kind, body)
+                done = yielding.tried(self._try_message, kind, body, sync_follows)
             except yielding.DeclinedError:
                 declined = True
         if declined:
-            done = await yielding.run_preemptible(self._try_message, kind, body)
+            done = await yielding.run_preemptible(self._try_message, kind, body, sync_follows)
         if not done:
             await self._carry_out(kind, body)
 
@@ -344,6 +350,9 @@ class Conversation:
         if kind == EXECUTE:
             self.begin_answers(body, self.output.position())
             outcome = None if parked is None else await parked.wait()
+            if outcome is not None and isinstance(parked, RoutedChange) and self.session.has_lasting_effects:
+                self._resume_execute(body, outcome)  # it is committed, so a cancel must find nothing that waits
+                return
             name, rows_max = frontend.read_execute(body)
             brief = self._extended.is_brief(name)
             work = self._execute(name, rows_max, outcome, waited=parked is not None)
@@ -481,13 +490,13 @@ class Conversation:
         else:
             self._extended.describe(*frontend.read_target(body))
 
-    def _try_execute(self, body: bytes) -> bool:
+    def _try_execute(self, body: bytes, sync_follows: bool) -> bool:
         name, rows_max = ("", 0) if body == WHOLE_PORTAL else frontend.read_execute(body)
         portal = self._extended.portals.get(name)
         if portal is None or portal.prepared is None:
             return False
         self._begin_statement(portal.prepared)
-        outcome = self.unless_parked(self._extended.try_run(portal))
+        outcome = self.unless_parked(self._extended.try_run(portal, sync_follows))
         return outcome is not None and self._try_send(body, portal, outcome, rows_max)
 
     def _resume_execute(self, body: bytes, outcome: Outcome) -> bool:

@@ -324,10 +324,12 @@ class Extended:
             shape = portal.shape = self.output.shape(columns, portal.formats)
         return shape
 
-    def try_run(self, portal: Portal) -> Outcome | Parked | None:
+    def try_run(self, portal: Portal, sync_follows: bool) -> Outcome | Parked | None:
         """`Session.try_run` for a portal. None: it takes `execute`."""
         if portal.prepared is None or portal.ran or portal.cursor is not None:
             return None
+        if sync_follows:
+            return self.session.try_run_last(portal.prepared, portal.params)
         return self.session.try_run(portal.prepared, portal.params)
 
     def try_send(self, portal: Portal, prepared: Prepared, outcome: Outcome, rows_max: int) -> bool:

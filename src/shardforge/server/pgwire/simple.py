@@ -92,7 +92,7 @@ class Simple:
             return False
         conversation = self._conversation
         conversation.kind, conversation.began = known.kind, perf_counter()
-        outcome = conversation.unless_parked(self._session.try_run(known, ()))
+        outcome = conversation.unless_parked(self._session.try_run_last(known, ()))
         return outcome is not None and self.try_go_on(outcome)
 
     def try_go_on(self, outcome: Outcome) -> bool:
@@ -128,7 +128,10 @@ class Simple:
         if self._replicates and replication.is_command(text):
             await self._replication_command(text)
             return
-        if known is not None and outcome is not None:
+        if known is not None and outcome is not None and self._session.has_lasting_effects:
+            self._answer_with(outcome)  # it is committed, so a cancel must find nothing that waits
+            self._conversation.log_done(known)
+        elif known is not None and outcome is not None:
             await yielding.preemptible(self._send(known, outcome))
         elif stage is not _Stage.COMMIT:
             await yielding.preemptible(self._script(text, known, waited=parked is not None))

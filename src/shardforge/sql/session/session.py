@@ -53,6 +53,7 @@ from shardforge.sql.session.process import NO_ORIGIN, Origin
 from shardforge.sql.session.repetition import repeated
 from shardforge.sql.session.replication.functions import ReplicationFunctions
 from shardforge.sql.session.replication.slots import SessionSlots
+from shardforge.sql.session.routing.changes import RoutedChange
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
@@ -178,6 +179,13 @@ class Session(SessionState):
         self.has_lasting_effects = True
         self.instance.telemetry.committed(self.database)
         return True
+
+    def conclude_alone(self) -> None:
+        """A `RoutedChange` is committed. If one of its functions has begun a transaction, that ends as usual."""
+        self.has_lasting_effects = True
+        if self._transaction is None:
+            self._reset(committed=True)
+            self.instance.telemetry.committed(self.database)
 
     async def commit(self, *, midway: bool = False, parked: ParkedCommit | None = None) -> bool:
         """Commit what is open and end the block; False when the block had failed and was rolled back instead.
@@ -367,6 +375,21 @@ class Session(SessionState):
             return self._selected(prepared, short, short.try_rows(None, self.context_for(prepared), params))
         return self._run_within(prepared, executable, params)
 
+    def try_run_last(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | Parked | None:
+        """As `try_run`, where nothing that can fail comes before `finish_implicit`. So it may commit by itself."""
+        one_row = None if prepared.executable is None else prepared.executable.one_row
+        if one_row is not None and self._is_alone() and not self.instance.catalog.is_marked():
+            routed = RoutedChange(self, prepared, one_row, params)
+            if self._try_lock_tables(prepared) and routed.find_leader():
+                return routed
+        return self.try_run(prepared, params)
+
+    def _is_alone(self) -> bool:
+        """Whether a change would be all that its transaction does, at READ COMMITTED."""
+        if self.status != "I" or not self.settled:
+            return False
+        return self.settings.sees_newest and not self.read_only and self.commits_plainly
+
     def _selected(
         self, prepared: Prepared, query: AtOnce, rows: list[Row] | MissingRow | None
     ) -> Outcome | Parked | None:
@@ -453,6 +476,12 @@ class Session(SessionState):
         changed = await executable.run(context, params, 0, planning)
         return returned(prepared.tag, prepared.columns, changed.count, changed.rows)
 
+    async def run_last(self, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+        """As `run`, for a caller of `try_run_last` that can wait."""
+        begun = self.try_run_last(prepared, params)
+        outcome = await begun.wait() if isinstance(begun, Parked) else begun
+        return await self.run(prepared, params, declined=True) if outcome is None else outcome
+
     async def fetch_all(self, outcome: Outcome) -> tuple[list[Row], str]:
         """All rows of an outcome, and its command tag."""
         if outcome.batches is None:
@@ -484,7 +513,7 @@ class Session(SessionState):
         try:
             prepared = self.prepare(text)
             if prepared is not None:
-                result = await self.fetch_all(await run_undescribed(self.run, prepared, params))
+                result = await self.fetch_all(await run_undescribed(self.run_last, prepared, params))
         except RecursionError:
             raise too_deep() from None
         await self.finish_implicit()

@@ -27,7 +27,7 @@ async def test_nothing_is_acknowledged_before_its_commit_has_ended(monkeypatch: 
     async with running_node() as node:
         client = await connect(node)
         await client.execute("CREATE TABLE t (id int PRIMARY KEY)")
-        insert = await client.prepare("INSERT INTO t VALUES ($1)")
+        insert = await client.prepare("INSERT INTO t VALUES ($1), (2)")
         held: list[CommitProcess] = []
         monkeypatch.setattr(CommitProcess, "begin", lambda process: held.append(process))
         told = asyncio.create_task(insert.fetch(1))
@@ -39,7 +39,7 @@ async def test_nothing_is_acknowledged_before_its_commit_has_ended(monkeypatch: 
         for process in held:
             process.begin()
         await told
-        assert await other.fetchval("SELECT count(*) FROM t") == 1
+        assert await other.fetchval("SELECT count(*) FROM t") == 2
         await other.close()
         await client.close()
 

@@ -10,6 +10,7 @@ from shardforge.sql.session.cluster.notifications import ClusterChannels
 from shardforge.sql.session.cluster.system_settings import RELOAD, keep_settings_current
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.replication.slots import SENDING, keep_slots
+from shardforge.sql.session.routing.guests import Guests
 from shardforge.sql.session.subscriptions.pauses import PAUSE
 from shardforge.sql.session.subscriptions.source import RECEIVING
 from shardforge.sql.session.transaction.shared_snapshots import EXPORTER
@@ -28,6 +29,7 @@ def share(instance: Instance, store: Store) -> None:
     store.while_controller(partial(instance.advisory.control, store))
     keep_settings_current(instance, membership)
     store.while_controller(partial(keep_slots, instance))
+    store.services.leaders.compute = Guests(instance).change
     others = RELOAD, SENDING, RECEIVING, PAUSE, EXPORTER
     for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, *others):
         question.serve(instance, membership)

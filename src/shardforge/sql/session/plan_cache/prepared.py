@@ -16,6 +16,7 @@ from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.tables_used import TableUse
+from shardforge.sql.session.routing.route import Route
 from shardforge.sql.types.values import Array
 from shardforge.telemetry.statement_tallies import Tally
 
@@ -67,6 +68,15 @@ class Prepared:
     """Why it had to be planned, until its tally has counted that."""
     gathered: Lifted | None = None
     """Where its plan takes lists of parameters as arrays: which of its own parameters make those of the plan."""
+    known_route: Route | None = None
+
+    def route(self) -> Route:
+        """What its plan keeps about running at leaders."""
+        planned = self.origin or self
+        if planned.known_route is None:
+            assert self.executable is not None, "only a plan is routed"
+            planned.known_route = Route(self.executable, self.dependencies.scope)
+        return planned.known_route
 
     def arguments(self, params: Sequence[Any]) -> Sequence[Any]:
         """What its executable runs with, for these values of its parameters.

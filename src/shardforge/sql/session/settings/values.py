@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from shardforge.errors import QueryError
@@ -34,6 +35,11 @@ if TYPE_CHECKING:
 
 COMMIT_KEY = "shardforge.commit_key"
 LEVEL = "shardforge.consistency_level"
+_BINDING = (
+    *("timezone", "datestyle", "intervalstyle", "search_path", "session_replication_role"),
+    *("row_security", "xmloption", "shardforge.planner_off"),
+)
+_binding_of = itemgetter(*_BINDING)
 
 
 class Settings:
@@ -130,18 +136,12 @@ class Settings:
         """The role whose rights count."""
         if self.definer is not None:
             self.user = self.definer.name
-        self.binding = (
-            self.timezone,
-            self.datestyle,
-            self.intervalstyle,
-            self.search_path,
-            self.user,
-            self.replica,
-            current["row_security"],
-            current["xmloption"],
-            current["shardforge.planner_off"],
-        )
+        self.binding: tuple[str, ...] = (self.user, *_binding_of(current))
         """The settings that the meaning of a statement's text depends on: part of the key of cached plans."""
+
+    def binding_values(self) -> dict[str, str]:
+        """The defaults with which other settings have the same `binding`."""
+        return dict(zip((SESSION, *_BINDING), self.binding, strict=True))
 
     def show(self, name: str) -> str:
         """The current value; 42704 for an unknown name."""

@@ -16,6 +16,7 @@ from shardforge.sql.session.parked import Parked
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.commit import CommitProcess, unknown_outcome
 from shardforge.txn.coordinator import Transaction
+from shardforge.txn.lone_change import LoneChange
 
 if TYPE_CHECKING:
     from shardforge.sql.session.session import Session
@@ -55,10 +56,7 @@ class ParkedCommit(Parked):
 
 
 async def decide(instance: Instance, transaction: Transaction, parked: ParkedCommit | None) -> bool:
-    """Commit; whether that was cancelled. It still tells the decision then, or 40003 if there is none in time.
-
-    Where this process may have been declared dead, there is none in time: the session ends at once.
-    """
+    """Commit; whether that was cancelled. It still tells the decision then, or 40003 if there is none in time."""
     cancelled: asyncio.CancelledError | None = None
     try:
         await (transaction.commit() if parked is None else parked.answered())
@@ -66,8 +64,7 @@ async def decide(instance: Instance, transaction: Transaction, parked: ParkedCom
         cancelled = error
     if cancelled is None:
         return False
-    if transaction.undecided and instance.store.coordinator.serves():
-        await _decision(transaction)
+    await await_decision(instance, transaction)
     if transaction.undecided:
         raise unknown_outcome()
     if not transaction.committed:
@@ -75,7 +72,10 @@ async def decide(instance: Instance, transaction: Transaction, parked: ParkedCom
     return True
 
 
-async def _decision(transaction: Transaction) -> None:
+async def await_decision(instance: Instance, transaction: Transaction | LoneChange) -> None:
+    """Give a cancelled commit a moment. Where this process may have been declared dead, the session ends at once."""
+    if not transaction.undecided or not instance.store.coordinator.serves():
+        return
     decided: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     transaction.on_end = lambda _: None if decided.done() else decided.set_result(None)
     try:
@@ -134,6 +134,13 @@ async def given_back(session: SessionState) -> None:
             owner.releasing = None
     if not all(answer.done() for answer in answers):
         await asyncio.wait(answers, timeout=DECISION_SECONDS)
+
+
+def keep_tables(session: SessionState, change: LoneChange) -> None:
+    """As `finish_in_background`, for a lone change. It has nothing but table locks."""
+    owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
+    locks = session.instance.catalog.locks
+    change.on_end = lambda _: locks.release_all(owner)
 
 
 def finish_in_background(
