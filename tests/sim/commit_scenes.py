@@ -151,7 +151,11 @@ async def a_short_scan_at_the_leader_follows_a_commit(s: Stage) -> None:
     await s.client.run("CREATE TABLE ranged (id int PRIMARY KEY, n int) WITH (sharding = 'range')")
     await s.client.run("INSERT INTO ranged VALUES (1, 0)")
     for count in range(1, 5):
-        await s.client.run("BEGIN", add(s.a), f"UPDATE ranged SET n = {count} WHERE id = 1", "COMMIT")
+        held = s.hold(Prewrite, to=2)  # so the commit takes the other leader's timestamp
+        commit = await s.start(held, "BEGIN", add(s.a), f"UPDATE ranged SET n = {count} WHERE id = 1", "COMMIT")
+        held.release()
+        await commit
+        await until(lambda: not s.cluster[3].services.leaders.led[2].holders)
         assert await reader.value(scan) == count
 
 
@@ -227,7 +231,7 @@ async def a_reader_takes_the_marks_of_a_silent_process(s: Stage) -> None:
 async def a_row_that_was_read_changes_before_the_timestamp(s: Stage) -> None:
     """The client has not seen the other's write, so whoever sees that has to see the client's too."""
     await s.client.run(SERIALIZABLE, read(s.b), add(s.a))
-    held = s.hold_timestamp(CLIENT)
+    held = s.hold_timestamp(2)
     commit = await s.start(held, "COMMIT")
     await s.other.run(add(s.b), SERIALIZABLE, read(s.b))
     held.release()

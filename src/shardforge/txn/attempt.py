@@ -40,6 +40,10 @@ class Attempt:
         self.timestamp = Timestamp(0)
         """The commit timestamp of an attempt in two phases, once it is allocated."""
 
+    def reaches_all_locks(self) -> bool:
+        """Whether every shard that knows the transaction gets `Prewrite` or `Check`, and so hears of its COMMIT."""
+        return all(shard in self.parts or shard in self.checks for shard in self.lock_epochs)
+
 
 def is_large(transaction: Transaction) -> bool:
     """Whether its leaders end a transaction in steps."""

@@ -1,7 +1,7 @@
 """COMMIT in the client's process: one object with one outcome (rules R1, R3 and R5).
 
     one shard:    OnePhaseCommit
-    several:      Prewrite in all at once -> timestamp -> Check -> Decide at the anchor -> Finish
+    several:      Prewrite in all at once -> the largest of their timestamps -> Check -> Decide at the anchor -> Finish
 
 Each step is the reply to the one before. Only long work takes a task: streaming writes that are too many for one
 command, sending files, and asking after a lost answer. Nothing that happens to the session stops an attempt.
@@ -20,8 +20,9 @@ from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.ids import INFINITY, META_SHARD, Timestamp
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible
 from shardforge.shard.client import call_all
-from shardforge.shard.leader.local import Decision, lost_locks
+from shardforge.shard.leader.local import VERDICT_SECONDS, Decision, lost_locks
 from shardforge.shard.leader.messages import (
+    DONE,
     Answer,
     Call,
     Check,
@@ -33,14 +34,16 @@ from shardforge.shard.leader.messages import (
     MovedError,
     OnePhaseCommit,
     Prewrite,
+    Prewritten,
     ReadKeys,
 )
 from shardforge.shard.leader.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
 from shardforge.shard.weights import fits_one_command
-from shardforge.txn.attempt import Attempt
+from shardforge.txn.attempt import Attempt, is_large
 from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import Streamed, stream
 from shardforge.txn.states import TxnState
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -89,6 +92,8 @@ class CommitProcess:
         self._prepared = False
         """Whether a shard may have intents."""
         self._reserved = Timestamp(0)
+        self._trusted_until = 0.0
+        """Until then all its leaders make NOWAIT and SKIP LOCKED wait for its `Finish`."""
         self._verdict: Verdict = ABORTED
         self._refusal: DatabaseError | None = None
 
@@ -173,21 +178,28 @@ class CommitProcess:
             self._prewrite()
 
     def _prewrite(self) -> None:
+        """Leaders of release 0.3.0 do not allocate. A large commit gains nothing by it, and may have reserved."""
         txn, attempt, floor = self._transaction.id, self._attempt, Timestamp(max(0, self._reserved - 1))
+        client = self._coordinator.client
+        allocates = client.host.gate.allows(ClusterVersion.V0_4) and not is_large(self._transaction)
+        if allocates and not self._trusted_until and attempt.reaches_all_locks():
+            self._trusted_until = client.now() + VERDICT_SECONDS / 2
         calls = [
-            (shard, Prewrite(txn, attempt.lock_epochs[shard], attempt.anchor, writes, floor))
+            (shard, Prewrite(txn, attempt.lock_epochs[shard], attempt.anchor, writes, floor, allocates))
             for shard, writes in attempt.parts.items()
         ]
         call_all(calls, self._prewritten)
 
-    def _prewritten(self, answers: list[Done | None] | DatabaseError) -> None:
-        """Only when all writes are marked is the timestamp allocated (rule R1)."""
+    def _prewritten(self, answers: list[Done | Prewritten | None] | DatabaseError) -> None:
+        """The largest timestamp of the leaders was allocated after all marks, and so is a new one (rule R1)."""
         if isinstance(answers, DatabaseError):
             self._refuse(answers)
         elif None in answers:
             self._conclude(RETRY)
-        else:
+        elif DONE in answers:
             self._coordinator.oracle.allocate(1, self._allocated)
+        else:
+            self._allocated([answer.timestamp for answer in answers if isinstance(answer, Prewritten)])
 
     def _allocated(self, timestamps: Sequence[Timestamp] | DatabaseError) -> None:
         if isinstance(timestamps, DatabaseError):
@@ -240,7 +252,7 @@ class CommitProcess:
     def _decide(self, call: OnePhaseCommit | Decide) -> None:
         home = self._attempt.home
         try:
-            self._coordinator.membership.check()  # by the roster that came with the timestamp (rule R8)
+            self._coordinator.membership.check()  # rule R8, for a timestamp that this process has allocated
         except DatabaseError as error:
             self._refuse(error)
             return
@@ -315,7 +327,7 @@ class CommitProcess:
         self._conclude(ABORTED)
 
     def _conclude(self, outcome: Verdict | Retry) -> None:
-        """Free the locks, and then answer: NOWAIT and SKIP LOCKED must not meet them after the answer."""
+        """Free the locks. The answer waits for that where NOWAIT and SKIP LOCKED could else fail on them after it."""
         coordinator, transaction = self._coordinator, self._transaction
         if not isinstance(outcome, Retry):
             self._verdict = outcome
@@ -329,7 +341,7 @@ class CommitProcess:
             self._in_task(self._finish_ahead())
             return
         finishing = coordinator.begin_finish(transaction, self._verdict)
-        if finishing is None:
+        if finishing is None or (isinstance(outcome, Committed) and coordinator.client.now() < self._trusted_until):
             self._finished()
         else:
             finishing.awaited().then(self._finished)

@@ -30,6 +30,7 @@ from shardforge.shard.leader.messages import (
     Inquire,
     OnePhaseCommit,
     Prewrite,
+    Prewritten,
     Reads,
     Settle,
     TxnCall,
@@ -113,7 +114,7 @@ class _CommitCall(Writer, Generic[A]):
 # ---- the first phase -----------------------------------------------------------------------------
 
 
-def prewrite(leader: Leader, call: Prewrite) -> Handled[Done]:
+def prewrite(leader: Leader, call: Prewrite) -> Handled[Done | Prewritten]:
     """Answer when the keys are marked. A shard without the anchor waits for its intents, which outlive a leader."""
     if call.writes:
         return _Prewriting(leader, call).join_turn()
@@ -122,10 +123,14 @@ def prewrite(leader: Leader, call: Prewrite) -> Handled[Done]:
     return mark_large(leader, holder, call)
 
 
-class _Prewriting(_CommitCall[Done]):
+class _Prewriting(_CommitCall[Done | Prewritten]):
+    """The intents are replicated while the timestamp is allocated. Whichever comes last answers."""
+
     def __init__(self, leader: Leader, call: Prewrite) -> None:
         super().__init__(leader, call, call.lock_epoch)
         self._call = call
+        self._result: Done | Prewritten | None = None if call.allocates else DONE
+        self._replicating = False
 
     def mark(self) -> int:
         leader, call = self.leader, self._call
@@ -136,11 +141,20 @@ class _Prewriting(_CommitCall[Done]):
             commit.prepare(call.anchor)
         if commit.phase is Phase.PREPARED and commit.values is None:
             self._holder.busy += 1
+            self._holder.committing = self._replicating = True
             intents = Prepare(call.txn, Timestamp(0), commit.floor, leader.term, call.anchor, call.writes)
             leader.propose(intents, self._applied)
-        else:
-            self._answer.settle(DONE)
-        return 0
+        self._answer_if_ready()
+        return 1 if call.allocates else 0
+
+    def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
+        self._check()
+        self._result = Prewritten(timestamps[first])
+        self._answer_if_ready()
+
+    def _answer_if_ready(self) -> None:
+        if self._result is not None and not self._replicating:
+            self._answer.settle(self._result)
 
     def _applied(self, outcome: Outcome) -> None:
         leader = self.leader
@@ -152,7 +166,8 @@ class _Prewriting(_CommitCall[Done]):
         commit = leader.pending.commits.get(self._holder.txn)
         if commit is not None:
             commit.values = dict(self._call.writes)
-        self._answer.settle(DONE)
+        self._replicating = False
+        self._answer_if_ready()
 
 
 # ---- the decision --------------------------------------------------------------------------------

@@ -82,6 +82,8 @@ class Holder:
         """The first keys of the files whose `Ingest` it has ordered."""
         self.busy = 0
         """Its commands under way. It does not end before their outcome is known."""
+        self.committing = False
+        """Whether its client may have the answer to COMMIT before these locks are free."""
         self.refusal: DatabaseError | None = None
         """The answer to its COMMIT, and so to every copy of that call."""
         self.looks = 0
@@ -124,7 +126,7 @@ class Leader(ShardReader):
         self.garbage: deque[Superseded] = deque()
         self.tasks = Tasks()
         self.changed = Signal()
-        """Sent when it opens or ends, when its files are repaired, and when a holder's command has ended."""
+        """Sent when it opens or ends, when its files are repaired, and when a holder's command or commit has ended."""
         self._leased = 0
         """The lease was held at some moment after this timestamp was drawn."""
         self._keys_asked = 0
@@ -272,6 +274,8 @@ class Leader(ShardReader):
 
     def release(self, holder: Holder) -> asyncio.Task[None] | None:
         """Release the locks of a dismissed holder. Where they are many, the task that is returned does that."""
+        if holder.committing:
+            self.changed.send()
         if len(holder.locks) > LOCKS_A_TURN:
             self.ended.add(holder.txn)  # or the task might release what the transaction locks again
             return self.tasks.spawn(self._release_many(holder))

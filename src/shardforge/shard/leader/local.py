@@ -13,6 +13,7 @@ from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.endings import try_finish
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
+from shardforge.shard.leader.locking import VERDICT_SECONDS
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.lone_changes import Draft
 from shardforge.shard.leader.messages import OnePhaseCommit
@@ -22,7 +23,7 @@ from shardforge.shard.reader import ShardReader
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 
-__all__ = ["INTENTS_MAX", "LOCKS_A_TURN", "Decision", "Draft", "LocalLeader", "lost_locks"]
+__all__ = ["INTENTS_MAX", "LOCKS_A_TURN", "VERDICT_SECONDS", "Decision", "Draft", "LocalLeader", "lost_locks"]
 
 
 class LocalLeader:

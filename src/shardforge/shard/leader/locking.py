@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from shardforge.ids import INFINITY, TxnId
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
-from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.leader.locks import CONFLICTS, LockStrength
 from shardforge.shard.leader.messages import (
     DONE,
     Done,
@@ -23,6 +23,10 @@ from shardforge.shard.leader.messages import (
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
 from shardforge.shard.reader import LargeRowError
 from shardforge.storage.newest_cache import ABSENT, Entry
+
+VERDICT_SECONDS: Final = 2.0
+"""How long NOWAIT and SKIP LOCKED wait for a transaction that is committing."""
+REMINDER_SECONDS: Final = 0.1
 
 NextKey: TypeAlias = Callable[[bytes], tuple[int, bytes] | None]
 """Draws a value of a serial primary key without waiting, and returns it with its row's key."""
@@ -39,12 +43,12 @@ def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
 
 
 def lock_free(leader: Leader, call: LockFree) -> Granted:
-    """See `LockFree`."""
+    """Lock the rows that are free. It waits for nobody, so their order cannot cause a deadlock."""
     return _take_free(leader, _at_step(leader, call.txn, call.step), call.keys, call.strength)
 
 
 def lock_next(leader: Leader, call: LockNext) -> Drawn:
-    """See `LockNext`."""
+    """Take a sequence's value and lock its key. A copy of the call gets the same value."""
     holder = _at_step(leader, call.txn, call.step)
     if holder.drawn is None or holder.drawn[0] != call.step:
         drawn, span = leader.leaders.next_key(call.serial), leader.descriptor.span
@@ -66,12 +70,12 @@ def _take_free(leader: Leader, holder: Holder, keys: Sequence[bytes], strength: 
             rows.append((True, newest))
             size += len(newest[1] or b"")
         else:
-            rows.append((False, ABSENT))
+            rows.append(None if _committing_holders(leader, holder.txn, key, strength) else (False, ABSENT))
     return Granted(leader.lock_epoch, rows)
 
 
 def lock_row(leader: Leader, call: LockRow) -> Granted | Coroutine[Any, Any, Granted]:
-    """See `LockRow`. Raises 40P01, and 55P03 at the timeout."""
+    """Wait for the lock, and then for a commit that is pending on the row. Raises 40P01, and 55P03 at the timeout."""
     holder = _at_step(leader, call.txn, call.step)
     newest = leader.try_newest(call.key)
     if newest is not None:
@@ -84,6 +88,8 @@ def lock_row(leader: Leader, call: LockRow) -> Granted | Coroutine[Any, Any, Gra
 
 async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Granted:
     key, strength = call.key, call.strength
+    if call.wait is LockWaitPolicy.NEVER:
+        await _commits_ended(leader, call)
     _check_step(leader, holder, call)
     if not leader.take(holder, key, strength, 0):
         found = await _instead_of_waiting(leader, call)
@@ -100,6 +106,31 @@ async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Grante
     _check_step(leader, holder, call)
     holder.locks[key] = newest[0]
     return Granted(leader.lock_epoch, [(True, newest)])
+
+
+def _committing_holders(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength) -> list[Holder]:
+    """Those who keep a request from a row, if all of them may have told their clients that they are over."""
+    found: list[Holder] = []
+    for other, held in leader.locks.holders(key):
+        if other != txn and CONFLICTS[held][strength]:
+            holder = leader.holders.get(other)
+            if holder is None or not holder.committing or holder.streamed is not None:
+                return []
+            found.append(holder)
+    return found
+
+
+async def _commits_ended(leader: Leader, call: LockRow) -> None:
+    """Wait for the `Finish` of committing holders. They wait for no lock, so this closes no cycle."""
+    now = leader.leaders.client.now
+    end = now() + VERDICT_SECONDS
+    while not leader.over and (holders := _committing_holders(leader, call.txn, call.key, call.strength)):
+        if now() > end:  # so slow a commit frees its locks before it answers
+            for holder in holders:
+                holder.committing = False
+            return
+        leader.contended = True  # `orphans` ends a holder whose `Finish` is lost
+        await leader.changed.wait(REMINDER_SECONDS)
 
 
 def _check_step(leader: Leader, holder: Holder, call: LockRow) -> None:
@@ -128,7 +159,7 @@ async def _instead_of_waiting(leader: Leader, call: LockRow) -> Entry | None:
 
 
 def unlock(leader: Leader, call: Unlock) -> Done:
-    """See `Unlock`."""
+    """Give locks back, unless a later step has taken them again."""
     if call.txn not in leader.holders:
         return DONE
     holder = _at_step(leader, call.txn, call.step)

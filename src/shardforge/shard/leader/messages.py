@@ -353,7 +353,7 @@ class OnePhaseCommit(TxnCall["Decided"], frozen=True, tag=11):
     early: bool
 
 
-class Prewrite(TxnCall[Done], frozen=True, tag=12):
+class Prewrite(TxnCall["Done | Prewritten"], frozen=True, tag=12):
     """The first round: marks the writes, and what was streamed. A shard without the anchor replicates intents."""
 
     lock_epoch: Timestamp
@@ -361,6 +361,13 @@ class Prewrite(TxnCall[Done], frozen=True, tag=12):
     writes: Sequence[KeyValue]
     floor: Timestamp = Timestamp(0)
     """The commit timestamp will be above it."""
+    allocates: bool = False
+    """Whether it wants `Prewritten`, which is new in version 0.4."""
+
+
+class Prewritten(Answer, frozen=True, tag=125):
+    timestamp: Timestamp
+    """It was allocated after the marks were set. The commit takes the largest of its shards (rule R1)."""
 
 
 class Check(TxnCall[Done], frozen=True, tag=13):

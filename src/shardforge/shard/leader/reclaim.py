@@ -133,6 +133,7 @@ async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
     if claim.txn in leader.ended:
         return
     holder = leader.holder(claim.txn)
+    holder.committing = not claim.streaming
     for key, strength, version in claim.locks:
         # Two may claim one row: a transaction that has committed, and does not know it yet, and its successor.
         leader.locks.impose(key, claim.txn, strength)

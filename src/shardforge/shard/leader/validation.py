@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge.errors import DatabaseError, TransactionError
-from shardforge.ids import Timestamp, TxnId
+from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.yielding import unbroken, yield_now
 from shardforge.shard.leader.leader import Leader, lost_locks
@@ -23,6 +23,8 @@ CHECKS_A_TURN: Final = 256
 
 def check(leader: Leader, call: Check) -> Handled[Done]:
     """Raise 40001 unless rule R3 holds here. It waits for no commit: one that may come first counts as a change."""
+    if call.timestamp != INFINITY and call.txn in leader.holders:
+        leader.holders[call.txn].committing = True
     if call.reads is not None and not try_check_reads(leader, call.txn, call.reads, call.timestamp):
         return _check_slowly(leader, call, call.reads)
     check_locks(leader, call.txn, call.lock_epoch)
