@@ -137,7 +137,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
             CommitProcess._make,
             "self._prewrite()",
             "checks, attempt.checks = attempt.checks.items(), {}; "
-            "calls = [(shard, Check(transaction.id, INFINITY, INFINITY, some[0])) for shard, some in checks if some]; "
+            "calls = [(shard, Check(transaction.id, NO_LOCKS, 1 << 62, some[0])) for shard, some in checks if some]; "
             "call_all(calls, lambda _: self._prewrite())",
         ),
     ),
@@ -173,7 +173,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "stronger locks forget the weaker": (
         scenes.a_lost_lock_is_made_stronger,
         mutated(
-            RowLocks.enter, "self.shards.get(", "self.present().get(", "lock_epoch < known", "lock_epoch < INFINITY"
+            RowLocks.enter, "self.shards.get(", "self.present().get(", "lock_epoch < known", "lock_epoch < NO_LOCKS"
         ),
     ),
     "older locks accepted": (

@@ -3,8 +3,8 @@
 A transaction keeps its writes here until COMMIT. Its locks and marks are at the leaders of its shards, which it calls
 through `shard.client`. docs/ARCHITECTURE.md has the rules R1 to R8 that the code quotes.
 
-    a transaction     transaction  writes  point_reads  spans  row_locks  bulk/ (large ones)
-    COMMIT            commit  commit_keys  records
+    a transaction     transaction  states  writes  point_reads  spans  row_locks  bulk/ (large ones)
+    COMMIT            commit  attempt  commit_keys  records
     the process       store  membership  claims  deadlock
     old versions      snapshots  holds  history  feed  backlog  past/ (stale reads)
     the controller    shards/ (the map, merges)

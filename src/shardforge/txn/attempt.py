@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from shardforge.ids import INFINITY, Timestamp
+from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import each
 from shardforge.shard.client import Shard
 from shardforge.shard.command import KeyValue
 from shardforge.shard.leader.local import LOCKS_A_TURN
-from shardforge.shard.leader.messages import Reads
+from shardforge.shard.leader.messages import NO_LOCKS, Reads
 from shardforge.shard.router import Router
 from shardforge.shard.weights import COMMAND_BYTES_MAX, largest_value
 from shardforge.txn.row_locks import current_shards
@@ -82,7 +82,7 @@ def _checks(
     """The shards that rule R3 asks, each with what was read there. A mark stands for the lock of a written row."""
     checks: dict[Shard, list[Reads]] = {}
     if is_large(transaction):
-        checks = {shard: [] for shard, lock_epoch in lock_epochs.items() if lock_epoch != INFINITY}
+        checks = {shard: [] for shard, lock_epoch in lock_epochs.items() if lock_epoch != NO_LOCKS}
     elif len(lock_epochs) > 1:
         values = transaction.writes.values
         checks = {router.shard_of(key): [] for key in transaction.locks if key not in values}

@@ -17,12 +17,13 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
-from shardforge.ids import INFINITY, META_SHARD, Timestamp
+from shardforge.ids import META_SHARD, Timestamp
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible
 from shardforge.shard.client import call_all
 from shardforge.shard.leader.local import VERDICT_SECONDS, Decision, lost_locks
 from shardforge.shard.leader.messages import (
     DONE,
+    NO_LOCKS,
     Answer,
     Call,
     Check,
@@ -218,7 +219,7 @@ class CommitProcess:
         elif attempt.checks:
             lock_epochs = attempt.lock_epochs
             calls = [
-                (shard, Check(txn, lock_epochs.get(shard, INFINITY), attempt.timestamp, reads.pop() if reads else None))
+                (shard, Check(txn, lock_epochs.get(shard, NO_LOCKS), attempt.timestamp, reads.pop() if reads else None))
                 for shard, reads in attempt.checks.items()
             ]
             attempt.checks = {shard: reads for shard, reads in attempt.checks.items() if reads}

@@ -21,7 +21,7 @@ from shardforge.shard.command import Clear
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START
 from shardforge.shard.files import ReadOnly
 from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import DONE, Describe, Done, Finish, Order, ReadKeys
+from shardforge.shard.leader.messages import DONE, NO_LOCKS, Describe, Done, Finish, Order, ReadKeys
 from shardforge.shard.leader.verdicts import ABORTED, Verdict, timestamp_of
 from shardforge.shard.leader.waits import LockWaits
 from shardforge.shard.leader.watches import Watches
@@ -291,10 +291,10 @@ class Coordinator:
         for shard, lock_epoch in locks.present().items():
             leader = None if ahead or locks.abandoned else shard.local
             if leader is None or not leader.try_finish(txn, verdict, lock_epoch if checked else None):
-                left[shard] = lock_epoch if checked else INFINITY
+                left[shard] = lock_epoch if checked else NO_LOCKS
         if not left:
             return None
-        call = Finish(txn, timestamp_of(verdict), INFINITY, ahead, locks.abandoned)
+        call = Finish(txn, timestamp_of(verdict), NO_LOCKS, ahead, locks.abandoned)
         finishing = Finishing(self.router, call, left, patient=checked or is_large(transaction))
         finishing.send()
         return finishing
@@ -330,4 +330,4 @@ class Finishing(Later[Done]):
             return
         if self._timer is not None:
             self._timer.cancel()
-        self.settle(answers if isinstance(answers, DatabaseError) and min(self._left.values()) < INFINITY else DONE)
+        self.settle(answers if isinstance(answers, DatabaseError) and min(self._left.values()) != NO_LOCKS else DONE)

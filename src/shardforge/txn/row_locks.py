@@ -21,6 +21,7 @@ from shardforge.shard.descriptor import Span
 from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import (
+    NO_LOCKS,
     Call,
     Check,
     Drawn,
@@ -73,7 +74,7 @@ class RowLocks:
     def __init__(self, coordinator: Coordinator, txn: TxnId) -> None:
         self.held: KeyTable[HeldLock] = KeyTable()
         self.shards: dict[Shard, Timestamp] = {}
-        """The shards that know of the transaction, each with the reclaim of its oldest lock there, or INFINITY."""
+        """The shards that know of the transaction, each with the reclaim of its oldest lock there, or NO_LOCKS."""
         self.abandoned = False
         """Whether a call was given up, and may yet arrive."""
         self._coordinator = coordinator
@@ -93,7 +94,7 @@ class RowLocks:
 
     # ---- where it is known -----------------------------------------------------------------------
 
-    def enter(self, transaction: Transaction, shard: Shard, lock_epoch: Timestamp = INFINITY) -> None:
+    def enter(self, transaction: Transaction, shard: Shard, lock_epoch: Timestamp = NO_LOCKS) -> None:
         """A shard is about to hear of the transaction, or has granted it something under a reclaim."""
         known = self.shards.get(shard)
         if known is None or lock_epoch < known:
@@ -115,14 +116,14 @@ class RowLocks:
             for shard, lock_epoch in self.shards.items()
             if shard.descriptor.span.overlaps(span.start, span.end)
         ]
-        return min(lock_epochs, default=INFINITY)
+        return min(lock_epochs, default=NO_LOCKS)
 
     async def check(self) -> None:
         """Raise 40001 unless the locks have stood until now (rule R4). Raises 57P03."""
         answers: Sequence[object] = [None]
         while None in answers:
             lock_epochs = [
-                (shard, lock_epoch) for shard, lock_epoch in self.present().items() if lock_epoch != INFINITY
+                (shard, lock_epoch) for shard, lock_epoch in self.present().items() if lock_epoch != NO_LOCKS
             ]
             answers = await ask_all(
                 [(shard, Check(self._txn, lock_epoch, INFINITY, None)) for shard, lock_epoch in lock_epochs]

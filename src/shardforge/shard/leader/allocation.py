@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from abc import abstractmethod
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
@@ -25,17 +26,17 @@ class Writer:
     def __init__(self, leader: Leader) -> None:
         self.leader = leader
 
+    @abstractmethod
     def mark(self) -> int:
         """The turn has begun: set the marks, and return how many timestamps they need. After 0 nothing follows."""
-        raise NotImplementedError
 
+    @abstractmethod
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
         """Go on with the timestamps from a place on. The roster is as new as they are (rule R8)."""
-        raise NotImplementedError
 
+    @abstractmethod
     def fail(self, error: DatabaseError) -> None:
         """There is no controller, or one of the other steps has raised the error."""
-        raise NotImplementedError
 
 
 class Allocation:

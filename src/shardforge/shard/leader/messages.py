@@ -270,6 +270,10 @@ class Description(Answer, frozen=True, tag=109):
 # ---- lock ----------------------------------------------------------------------------------------
 
 
+NO_LOCKS: Final = INFINITY
+"""The lock epoch of a transaction that has no lock to lose: every missed reclaim lies before it."""
+
+
 class LockWaitPolicy(enum.IntEnum):
     """When a request waits for a row that others hold."""
 
@@ -346,7 +350,7 @@ class OnePhaseCommit(TxnCall["Decided"], frozen=True, tag=11):
     """The whole COMMIT of a transaction in one shard: `Prewrite`, a timestamp, and `Decide`."""
 
     lock_epoch: Timestamp
-    """The reclaim under which its oldest lock in the shard was granted; INFINITY if it has none."""
+    """The reclaim under which its oldest lock in the shard was granted, or NO_LOCKS."""
     anchor: bytes
     writes: Sequence[KeyValue]
     reads: Reads | None
@@ -401,7 +405,7 @@ class Finish(TxnCall[Done], frozen=True, tag=15):
     """The transaction is over: its intents become versions, or go if the timestamp is 0, and its locks are free."""
 
     timestamp: Timestamp
-    lock_epoch: Timestamp = INFINITY
+    lock_epoch: Timestamp = NO_LOCKS
     """Given by one that wrote nothing, which is refused unless its locks have stood until now."""
     ahead: bool = False
     """Whether the timestamp was reserved, so that the oracle may not have come to it."""

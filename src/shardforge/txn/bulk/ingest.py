@@ -20,11 +20,11 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeVar
 
 from shardforge.errors import ConsensusError
-from shardforge.ids import INFINITY, Bounds, Timestamp, TxnId
+from shardforge.ids import Bounds, Timestamp, TxnId
 from shardforge.ports import Blocking
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import Commit, Ingest, KeyValue
-from shardforge.shard.leader.messages import Prewrite
+from shardforge.shard.leader.messages import NO_LOCKS, Prewrite
 from shardforge.shard.weights import chunks
 from shardforge.txn.bulk.pieces import ATTEMPTS_MAX, RefusedError, SortedFile, order, remove, send
 from shardforge.txn.coordinator import Coordinator
@@ -100,7 +100,7 @@ async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIter
             shards = {part[0]: None for start, last in spans for part in router.shards_of(start, last + b"\x00")}
             for shard in shards:
                 transaction.row_locks.enter(transaction, shard)
-            if None not in await ask_all([(shard, Prewrite(transaction.id, INFINITY, b"", ())) for shard in shards]):
+            if None not in await ask_all([(shard, Prewrite(transaction.id, NO_LOCKS, b"", ())) for shard in shards]):
                 break
         yield Moment(coordinator, transaction.id, await coordinator.oracle.next(), shards)
     finally:

@@ -15,14 +15,14 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
-from shardforge.ids import INFINITY, Timestamp
+from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, parts
 from shardforge.shard.client import Shard, ShardClient, ask_all
 from shardforge.shard.command import KeyValue
 from shardforge.shard.descriptor import META_START
-from shardforge.shard.leader.messages import Intents, IntentsIn, IntentsOn, MovedError, Stream
+from shardforge.shard.leader.messages import NO_LOCKS, Intents, IntentsIn, IntentsOn, MovedError, Stream
 from shardforge.shard.weights import chunks
 from shardforge.txn.bulk.loaded import UNREAD, Source
 
@@ -79,7 +79,7 @@ class Streamed:
         locks = transaction.row_locks
         await locks.returned()
         locks.enter(transaction, shard)
-        self.shards[shard], step = INFINITY, locks.next_step()
+        self.shards[shard], step = NO_LOCKS, locks.next_step()
         locks.abandoned = True  # the statement may be cancelled amid this
         answers = await ask_all([(shard, Stream(transaction.id, step, self.anchor, piece, loaded)) for piece in pieces])
         for granted in answers:
