@@ -32,7 +32,7 @@ PACKAGE: Final = "shardforge"
 COMPILED: Final = {
     "": "ids",
     "adapters": "blocking clock",
-    "encoding": "integer_keys json_texts keys",
+    "encoding": "colocated_keys integer_keys json_texts keys",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
     "scheduler": "keytables sliced slices waiting yielding",
     "server": "begun formats sessions statement_log",
@@ -71,6 +71,7 @@ COMPILED: Final = {
     "sql.session.routing": "changes guests requests route",
     "sql.session.settings": "values",
     "sql.session.transaction": "commit",
+    "sql.statistics": "changes",
     "sql.types": "cells integers",
     "sql.types.json": "jsonb stored_text tree_text",
     "storage": "gaps mvcc newest_cache version_scan",
