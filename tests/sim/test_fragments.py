@@ -10,6 +10,7 @@ from shardforge.shard.command import Outcome
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.fragments import Fragments
 from shardforge.sim.run import simulate
+from shardforge.txn.coordinator import Coordinator
 from tests.sim.seeds import assert_noticed
 
 
@@ -54,4 +55,5 @@ def test_a_lost_fragment_that_counts_as_the_whole_commit_is_noticed(monkeypatch:
             self._done(Outcome.APPLIED)
 
     monkeypatch.setattr(Fragments, "_ordered", believed)
+    monkeypatch.setattr(Coordinator, "lone_shard", lambda *_: None)  # a lone change has no large values
     assert_noticed(2, workload="counter", faults=("move", "crash", "partition"))

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible
-from shardforge.shard.client import call_all
+from shardforge.shard.client import ShardClient, call_all
 from shardforge.shard.leader.local import VERDICT_SECONDS, Decision, lost_locks
 from shardforge.shard.leader.messages import (
     DONE,
@@ -66,6 +66,18 @@ def unknown_outcome() -> TransactionError:
         "40003",
         hint="Check whether the transaction's effects are there before retrying it.",
     )
+
+
+async def insist(client: ShardClient, key: bytes, call: Call[A], tell: Callable[[DatabaseError], None]) -> A:
+    """Ask a key's leader for an outcome. Without a leader `tell` gets 40003 and the question stays. Raises 40003."""
+    while True:
+        try:
+            return await client.ask_at(key, call)
+        except DatabaseError as error:
+            if error.sqlstate != "57P03":
+                raise unknown_outcome() from error
+        tell(unknown_outcome())
+        await asyncio.sleep(AGAIN_SECONDS)
 
 
 def _for_client(error: DatabaseError) -> DatabaseError:
@@ -311,15 +323,7 @@ class CommitProcess:
         self._conclude(Committed(timestamp) if found.versions[0][0] == timestamp else RETRY)
 
     async def _insist(self, call: Call[A]) -> A:
-        """Ask the anchor's leader. While there is none the client gets 40003, and the question stays. Raises 40003."""
-        while True:
-            try:
-                return await self._coordinator.client.ask_at(self._attempt.anchor, call)
-            except DatabaseError as error:
-                if error.sqlstate != "57P03":
-                    raise unknown_outcome() from error
-            self._answer(unknown_outcome())
-            await asyncio.sleep(AGAIN_SECONDS)
+        return await insist(self._coordinator.client, self._attempt.anchor, call, self._answer)
 
     # ---- the end ---------------------------------------------------------------------------------
 

@@ -96,8 +96,6 @@ class Coordinator:
         """The transactions that some leader knows of, until their outcome is known."""
         self.lone: set[TxnId] = set()
         """The lone changes that have no answer yet. Their receipts have to stay."""
-        self.held_rows: dict[bytes, int] = {}
-        """Rows that a lone change has found held, and how many of their next changes take the ordinary way."""
         self.records = SpentRecords(client)
         self.tasks = Tasks()
         self._incarnation_bits = 0 if membership is None else membership.start << COUNTER_BITS
@@ -119,9 +117,6 @@ class Coordinator:
     def lone_shard(self, key: bytes) -> Shard | None:
         """The shard for a `LoneChange`. None: the ordinary way is better, as it can wait, explain, or answer early."""
         if self.asynchronous or self.frozen or self.oracle.full or not self.serves():
-            return None
-        if self.held_rows and (left := self.held_rows.pop(key, 0)):
-            self.held_rows[key] = left - 1
             return None
         shard = self.router.shard_of(key)
         led = shard.tenure > 0 if shard.local is None else shard.local.serves

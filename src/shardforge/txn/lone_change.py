@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from shardforge.errors import DatabaseError
 from shardforge.shard.client import Shard
-from shardforge.shard.leader.messages import DECLINED, HELD, ChangeAnswer, ChangeMade, ChangeRow, FindReceipt
-from shardforge.shard.replies import Reply, tell
-from shardforge.txn.commit import AGAIN_SECONDS, unknown_outcome
+from shardforge.shard.leader.messages import DECLINED, ChangeAnswer, ChangeMade, ChangeRow, FindReceipt
+from shardforge.shard.replies import Reply
+from shardforge.txn.commit import insist, unknown_outcome
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
-
-DETOURS: Final = 32
-"""After a remote row was found held, so many of its changes take the ordinary way without asking."""
-HELD_ROWS_MAX: Final = 1024
 
 
 class LoneChange:
@@ -48,22 +43,11 @@ class LoneChange:
             if not self._shard.retired and answer.sqlstate == "57P03":  # the client has waited long enough
                 self._tell(unknown_outcome())
             return
-        if not isinstance(answer, ChangeMade) and answer == HELD and self._shard.local is None:
-            if len(self._coordinator.held_rows) >= HELD_ROWS_MAX:
-                self._coordinator.held_rows.clear()
-            self._coordinator.held_rows[self._key] = DETOURS
         self._shard.answered.append(self._txn)
         self._decided(answer)
 
     async def _inquire(self) -> None:
-        while self._txn in self._coordinator.lone:
-            try:
-                self._decided(await self._coordinator.client.ask_at(self._key, FindReceipt(self._txn)))
-            except DatabaseError as error:
-                if error.sqlstate != "57P03":
-                    raise
-                self._tell(unknown_outcome())
-                await asyncio.sleep(AGAIN_SECONDS)
+        self._decided(await insist(self._coordinator.client, self._key, FindReceipt(self._txn), self._tell))
 
     def _give_up(self, _task: object) -> None:
         self._coordinator.lone.discard(self._txn)
@@ -86,4 +70,4 @@ class LoneChange:
     def _tell(self, outcome: ChangeAnswer | DatabaseError) -> None:
         reply, self._reply = self._reply, None
         if reply is not None:
-            tell(reply, outcome)
+            reply(outcome)

@@ -31,12 +31,7 @@ async def begin(s: Stage, held: Held, row: int) -> asyncio.Task[list[tuple[int]]
 async def unanswered(s: Stage, row: int) -> asyncio.Task[list[tuple[int]]]:
     """The change is committed, and no answer of its leader reaches the client."""
     await warm_up(s.client, row)
-    return await begin(s, s.hold(ChangeRow, answers=True, count=None, when=_first_change()), row)
-
-
-def _first_change():
-    first = {}
-    return lambda parcel: first.setdefault("txn", parcel.call.txn) == parcel.call.txn
+    return await begin(s, s.hold(ChangeRow, answers=True, count=None), row)
 
 
 async def merge(s: Stage) -> None:

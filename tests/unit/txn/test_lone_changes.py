@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -11,10 +13,12 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import QueryError
 from shardforge.ids import COUNTER_BITS, is_later
+from shardforge.shard.command import Outcome
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.lone_changes import CHANGE_BYTES_MAX, Draft
-from shardforge.shard.leader.messages import DECLINED, HELD, ChangeAnswer, ChangeMade
+from shardforge.shard.leader.messages import DECLINED, ChangeAnswer, ChangeMade
 from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.lone_change import LoneChange
 from shardforge.versions import ClusterVersion
@@ -58,12 +62,14 @@ def send(store: LoneStore, key: bytes, change: Callable[[Draft], bytes] = append
 @given_by(on_store)
 async def test_changes_of_one_row_share_an_entry_and_keep_their_versions(store: LoneStore) -> None:
     leader = store.router.shard_of(A).leader
-    before = leader.replica.applied
+    before, noted = leader.replica.applied, []
+    leader.listeners.append(SimpleNamespace(note=lambda keys, timestamp: noted.append((keys, timestamp))))
     made = await asyncio.gather(*(send(store, A) for _ in range(3)))
     assert leader.replica.applied == before + 1
     first, second, third = (one.timestamp for one in made)
     assert [mvcc.read(leader.engine, A, at) for at in (first, second, third)] == [b"x", b"xx", b"xxx"]
     assert [(one.since, one.version) for one in leader.garbage] == [(second, first), (third, second)]
+    assert noted == [([A], first), ([A], second), ([A], third)]
 
 
 @given_by(on_store)
@@ -90,7 +96,7 @@ async def test_only_a_conflicting_lock_declines(store: LoneStore) -> None:
     holder = store.coordinator.begin(Isolation.READ_COMMITTED)
     await holder.lock([A], LockStrength.SHARE, WaitPolicy.BLOCK)
     await holder.lock([B], LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
-    assert await send(store, A) == HELD
+    assert await send(store, A) == DECLINED
     assert (await send(store, B)).result == b"x"
     await holder.rollback()
 
@@ -120,6 +126,26 @@ async def test_confirmed_receipts_go_without_entries_of_their_own(store: LoneSto
         await asyncio.gather(send(store, A), send(store, B))
     assert (len(mvcc.receipts(leader.engine)), len(leader.receipts.answers)) == (1, 2)
     assert leader.replica.applied == before + 20
+
+
+@pytest.mark.interpreted
+@given_by(on_store)
+async def test_a_batch_without_room_is_declined_and_the_tenure_goes_on(store: LoneStore) -> None:
+    leader = store.router.shard_of(A).leader
+    with patch.object(leader, "propose", lambda _, done: done(Outcome.NO_ROOM)):
+        assert await asyncio.gather(send(store, A), send(store, A)) == [DECLINED, DECLINED]
+    assert (await send(store, A)).result == b"x"
+    assert not leader.over
+
+
+@pytest.mark.interpreted
+@given_by(on_store)
+async def test_a_receipt_that_cannot_be_read_does_not_count_as_absent(store: LoneStore) -> None:
+    with patch.object(mvcc, "receipts", side_effect=DamageError("a block is damaged")):
+        sent = send(store, A)
+        store.services.leaders.renew(store.router.shard_of(A).leader)
+        assert (await sent).sqlstate == "40003"
+    assert (await send(store, A)).result == b"x"
 
 
 @pytest.mark.parametrize("iterations", range(6))

@@ -4,7 +4,7 @@ The lone changes of a turn are one batch, with one holder of their locks, one pe
 timestamp of its own, in the order of their arrival, so a change may build on an earlier one of its batch. A change
 waits only for an earlier batch. Whatever else is in its way declines it, and its sender takes the ordinary way.
 
-Invariant: a call is computed at most until it has an answer, and all its copies get that answer (`receipts`). The locks
+Invariant: only the first copy of a call is carried out, and all copies get its answer (`receipts`). The locks
 never leave the tenure, so no lock reclaim knows of them (rule R4).
 """
 
@@ -25,7 +25,6 @@ from shardforge.shard.leader.locks import CONFLICTS, LockStrength
 from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import (
     DECLINED,
-    HELD,
     ChangeAnswer,
     ChangeDeclined,
     ChangeMade,
@@ -222,8 +221,6 @@ class LoneChanges:
             result = DECLINED
         if draft.blocker is not None and draft.blocker in self.batches:
             self.batches[draft.blocker].waiting.append(draft)
-        elif draft.blocker is not None:
-            self.conclude(draft, HELD)
         elif not isinstance(result, bytes):
             self.conclude(draft, result)
         elif not draft.writes:  # this answer is a read, which must not rest on what may never be committed
