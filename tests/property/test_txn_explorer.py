@@ -115,6 +115,9 @@ class LoopClock:
     def wall_us(self) -> int:
         return int(self._loop.now * 1e6)
 
+    def busy_ns(self) -> tuple[int, int]:
+        return 0, 0
+
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
