@@ -68,7 +68,7 @@ COMPILED: Final = {
     "sql.session.commands": "dispatch",
     "sql.session.plan_cache": "cache dependencies lookup prepared templates",
     "sql.session.replication": "order pgoutput tables",
-    "sql.session.routing": "changes guests requests route",
+    "sql.session.routing": "changes guests queries requests route",
     "sql.session.settings": "values",
     "sql.session.transaction": "commit",
     "sql.statistics": "changes",

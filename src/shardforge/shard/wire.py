@@ -24,7 +24,7 @@ AnyCall: TypeAlias = (
     | m.LandmarksIn | m.PairsIn | m.ReadPortion | m.Measure | m.Close | m.Describe
     | m.LockRow | m.LockFree | m.LockNext | m.Unlock
     | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
-    | m.ListMarked | m.ForgetRecords | m.ChangeRow | m.FindReceipt
+    | m.ListMarked | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
     | m.Stream | m.Unmark | m.Order | m.Pull
     | m.Allocate | m.Reserve | m.Join | m.Renew | m.Leave
 )  # fmt: skip
@@ -32,7 +32,7 @@ AnyAnswer: TypeAlias = (
     m.Done | m.Moved | m.Working
     | m.Found | m.Scanned | m.Salvaged | m.Intents | m.Versions | m.Changed | m.Landmarks | m.Pairs
     | m.Portion | m.Measured | m.ClosedAt | m.Description
-    | m.Granted | m.Drawn | m.Prewritten | m.Decided | m.Marked | m.ChangeMade | m.ChangeDeclined
+    | m.Granted | m.Drawn | m.Prewritten | m.Decided | m.Marked | m.ChangeMade | m.ChangeDeclined | m.QueryRows
     | m.Pulled | m.News
 )  # fmt: skip
 

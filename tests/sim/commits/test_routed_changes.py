@@ -64,10 +64,10 @@ async def before_one_sync(client: SceneClient, *statements: str) -> str:
 
 
 async def commit_before_the_call(s: Stage, held: Held, *, is_announced: bool) -> None:
-    """The other client commits DDL while a call is held. The leader of row a may be told of that only later."""
+    """The other client commits DDL while a call is held. The other nodes may be told of that only later."""
     await held.caught()
     for news in () if is_announced else (PUBLISHED, RELEASE):
-        asyncio.get_running_loop().call_later(1, s.cluster.hold(news, to=2, count=None).release)
+        asyncio.get_running_loop().call_later(1, s.cluster.hold(news, count=None).release)
     committing = s.other.start("COMMIT")
     await moment()
     held.release()

@@ -24,6 +24,7 @@ Node 2 leads shard 1, with the rows a and a2. Node 3 leads shard 2, with b and b
 ADD_A, ADD_A2, ADD_B = (f"UPDATE t SET n = n + 1 WHERE id = {{{row}}}" for row in ("a", "a2", "b"))
 KEEP_A = "UPDATE t SET n = n + 0 WHERE id = {a}"
 """It has the plan of ADD_A."""
+COUNT_A2 = "SELECT count(*) FROM t WHERE id = {a2}"
 READ_A = "SELECT n FROM t WHERE id = {a}"
 
 Script = Callable[[Trace], Awaitable[None]]
@@ -59,8 +60,9 @@ async def one_shard(trace: Trace) -> None:
     trace.paragraph("Other lone statements")
     await trace.run("DELETE FROM t WHERE id = {a2} RETURNING n", ADD_A2, "INSERT INTO t VALUES ({a2}, 7)")
     await clear_up(trace)
+    await trace.teach(COUNT_A2)
     trace.paragraph("A block")
-    await trace.run("BEGIN", READ_A, ADD_A, ADD_A2, "COMMIT")
+    await trace.run("BEGIN", READ_A, ADD_A, COUNT_A2, ADD_A2, "COMMIT")
     await clear_up(trace)
 
 

@@ -32,7 +32,7 @@ HOP_SECONDS = 0.001
 TRANSACTIONS = range(1 << 42, 1 << 48)
 """The ids of a young cluster's transactions. Counts are smaller, and timestamps are larger."""
 UNTOLD = {
-    *("defined", "formats", "params", "plan", "position", "statement_us", "transaction_us"),
+    *("counts", "defined", "formats", "params", "plan", "position", "statement_us", "transaction_us"),
     *("began_us", "floor", "index", "merge_attempt", "step", "term", "timeout_ms"),
     *("horizon", "indexes", "last", "reader", "roster", "segment", "segments", "shards", "version"),
 }

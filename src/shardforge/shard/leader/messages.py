@@ -478,6 +478,20 @@ HELD: Final = ChangeDeclined(1)
 """An ordinary transaction has the row."""
 
 
+class RunQuery(Call["QueryRows | ChangeDeclined"], frozen=True, tag=62):
+    """Asks for the result of a short query over the newest rows with a prefix. It is declined as a change is."""
+
+    prefix: bytes
+    query: bytes
+
+
+class QueryRows(Answer, frozen=True, tag=162):
+    """The encoded rows, and for each table or index how many scans have read how many rows."""
+
+    rows: Sequence[bytes]
+    counts: Sequence[tuple[int, int, int]]
+
+
 # ---- load ----------------------------------------------------------------------------------------
 
 

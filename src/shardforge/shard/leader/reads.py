@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, Bounds, NodeId, Timestamp, TxnId
+from shardforge.scheduler.fast_paths import failures
 from shardforge.scheduler.yielding import (
     ROWS,
     DeclinedError,
@@ -28,7 +29,9 @@ from shardforge.scheduler.yielding import (
 from shardforge.shard.command import KeyValue, intent_at
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.leader.messages import (
+    DECLINED,
     Changed,
+    ChangeDeclined,
     Close,
     ClosedAt,
     Describe,
@@ -41,8 +44,10 @@ from shardforge.shard.leader.messages import (
     LandmarksIn,
     Pairs,
     PairsIn,
+    QueryRows,
     ReadChanges,
     ReadKeys,
+    RunQuery,
     Salvaged,
     Scanned,
     ScanPastDamage,
@@ -70,6 +75,7 @@ INTENTS_MAX: Final = 1024
 
 Passes: TypeAlias = Callable[[bytes, bytes], bool]
 """Whether the row with this key and value is to be sent. It never raises."""
+Query: TypeAlias = Callable[[bytes], QueryRows | ChangeDeclined]
 RemoteFilters: TypeAlias = Callable[[bytes], Passes]
 """Decodes the bytes of a filter. Raises DatabaseError."""
 Values: TypeAlias = dict[bytes, bytes | None]
@@ -159,6 +165,19 @@ async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Found:
 
 
 # ---- spans ---------------------------------------------------------------------------------------
+
+
+def run_query(leader: Leader, call: RunQuery) -> QueryRows | ChangeDeclined:
+    """Answer in one step, or decline. It is one request of its sender, so its keys must not count as local ones."""
+    leader.load.asked(call.prefix)
+    requests = leader.load.requests
+    try:
+        return tried(leader.leaders.query, call.query)
+    except Exception as error:  # noqa: BLE001
+        failures.note(error)
+        return DECLINED
+    finally:
+        leader.load.requests = requests
 
 
 def scan_spans(leader: Leader, call: ScanSpans) -> Scanned | Coroutine[Any, Any, Scanned]:

@@ -70,7 +70,8 @@ class Leaders:
         self.next_key: locking.NextKey = lambda _: None
         """Set by the sequences of each membership."""
         self.compute: lone_changes.Compute = lambda _change, _draft: messages.DECLINED
-        """Set by the SQL layer."""
+        self.query: reads.Query = lambda _query: messages.DECLINED
+        """The SQL layer sets both."""
         self.led: dict[ShardId, Leader] = {}
         self.listeners: list[CommitListener] = []
         self.allocation = Allocation(oracle, self.host.turns)
@@ -92,6 +93,7 @@ class Leaders:
         self.handle(
             messages.ReadKeys.answered_by(reads.read_keys),
             messages.ScanSpans.answered_by(reads.scan_spans),
+            messages.RunQuery.answered_by(reads.run_query),
             messages.ScanPastDamage.answered_by(reads.scan_past_damage),
             messages.IntentsIn.answered_by(reads.intents_in),
             messages.IntentsOn.answered_by(reads.intents_on),

@@ -79,7 +79,8 @@ class Register:
             params: tuple[int, ...] = (key, self._values)
         else:
             operation = Operation("read", key, None, client.rank())
-            sql, params = "SELECT v FROM register WHERE k = $1::int", (key,)
+            limit = " LIMIT 1" if key % 2 else ""  # with it, the whole query runs at the leader
+            sql, params = f"SELECT v FROM register WHERE k = $1::int{limit}", (key,)
         self.operations.append(operation)
         answer = await client.attempt(lambda session: rows_of(session, sql, *params))
         operation.ended, operation.outcome = client.rank(), answer.outcome

@@ -26,7 +26,7 @@ from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
-from shardforge.sql.execute import Executable
+from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.fastpath.at_once import AtOnce
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
 from shardforge.sql.execute.fastpath.parameters import MissingRow
@@ -54,6 +54,7 @@ from shardforge.sql.session.repetition import repeated
 from shardforge.sql.session.replication.functions import ReplicationFunctions
 from shardforge.sql.session.replication.slots import SessionSlots
 from shardforge.sql.session.routing.changes import RoutedChange
+from shardforge.sql.session.routing.queries import route_query
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
@@ -372,7 +373,7 @@ class Session(SessionState):
             return None
         params = prepared.arguments(params)
         if short is not None and self._reads_newest() and self.is_fresh(prepared):
-            return self._selected(prepared, short, short.try_rows(None, self.context_for(prepared), params))
+            return self._try_query(prepared, short, self.context_for(prepared), params)
         return self._run_within(prepared, executable, params)
 
     def try_run_last(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | Parked | None:
@@ -390,9 +391,14 @@ class Session(SessionState):
             return False
         return self.settings.sees_newest and not self.read_only and self.commits_plainly
 
-    def _selected(
-        self, prepared: Prepared, query: AtOnce, rows: list[Row] | MissingRow | None
+    def _try_query(
+        self, prepared: Prepared, query: AtOnce, context: ExecContext, params: Sequence[Any]
     ) -> Outcome | Parked | None:
+        if not query.reads_one_key and not self.coordinator.is_alone:
+            routed = route_query(self, prepared, context, params)
+            if routed is not None:
+                return routed
+        rows = query.try_rows(self._transaction, context, params)
         if isinstance(rows, MissingRow):
             return ParkedRead(self, prepared, rows, query) if self.past is None else None
         return selected(prepared.columns, rows)
@@ -412,7 +418,7 @@ class Session(SessionState):
             return None  # its tables may have to be seen otherwise: `older_snapshot`
         transaction.begin_statement()
         if short is not None:
-            return self._selected(prepared, short, short.try_rows(transaction, context, params))
+            return self._try_query(prepared, short, context, params)
         assert one_row is not None, "it is one or the other"
         rows = None if transaction.writes.large else one_row.try_change(context, params)
         if isinstance(rows, MissingRow):

@@ -29,7 +29,8 @@ def share(instance: Instance, store: Store) -> None:
     store.while_controller(partial(instance.advisory.control, store))
     keep_settings_current(instance, membership)
     store.while_controller(partial(keep_slots, instance))
-    store.services.leaders.compute = Guests(instance).change
+    guests, leaders = Guests(instance), store.services.leaders
+    leaders.compute, leaders.query = guests.change, guests.query
     others = RELOAD, SENDING, RECEIVING, PAUSE, EXPORTER
     for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, *others):
         question.serve(instance, membership)

@@ -12,7 +12,7 @@ from typing import Final
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import DeclinedError, run_preemptible
 from shardforge.shard.leader.local import Draft
-from shardforge.shard.leader.messages import ChangeDeclined
+from shardforge.shard.leader.messages import ChangeDeclined, QueryRows
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey, add_row
@@ -28,7 +28,7 @@ from shardforge.sql.session.process import NO_ORIGIN
 from shardforge.sql.session.routing import messages
 from shardforge.sql.session.routing.changes import RoutedChange, change_in
 from shardforge.sql.session.routing.messages import UNKNOWN_PLAN, AddRow, PlanText, RunPlan
-from shardforge.sql.session.routing.route import Signature
+from shardforge.sql.session.routing.route import RESULT_BYTES_MAX, Signature
 from shardforge.sql.session.routing.stand_ins import ELSEWHERE, GuestCatalog, GuestSettings
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
@@ -104,6 +104,22 @@ class Guests:
         one_row = guest.executable.one_row
         assert isinstance(one_row, ChangeByKey), "no other change has a fingerprint"
         return change_in(draft, one_row, guest.route, guest.enter(request))
+
+    def query(self, query: bytes) -> QueryRows | ChangeDeclined:
+        """Answer a short query from the newest rows."""
+        request = messages.decode(query)
+        assert isinstance(request, RunPlan), "a query has a plan"
+        self._check_catalog(request.defined, request.position)
+        guest = self._guest(request)
+        if guest is None:
+            return ChangeDeclined(UNKNOWN_PLAN)
+        short, counts = guest.executable.short, guest.context.usage.counts
+        counts.clear()
+        rows = None if short is None else short.try_rows(None, guest.context, guest.enter(request).params)
+        if not isinstance(rows, list):
+            raise DeclinedError
+        used = [(oid, one.scans, one.rows_read) for oid, one in counts.items()]
+        return QueryRows(guest.route.encode_rows(rows, RESULT_BYTES_MAX), used)
 
     def _check_catalog(self, defined: int, position: int) -> None:
         """Decline unless the sender has the definitions that go with the newest rows (rule R9)."""

@@ -11,8 +11,11 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import DeclinedError
 from shardforge.sql.execute import Executable
 from shardforge.sql.execute.context import Row
+from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
+from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.plan import nodes
+from shardforge.sql.session.routing.confinement import confinement_of
 from shardforge.sql.session.routing.fingerprint import Fingerprint, fingerprint_of
 from shardforge.sql.session.routing.messages import UNKNOWN_PLAN
 from shardforge.sql.types import oids
@@ -99,11 +102,20 @@ class Route:
         self._types = [column.type for column in executable.plan.columns or ()]
         self.is_always_sent = all(_is_always_sent(element_of(oid) or oid) for oid in self._types)
         """Whether no row of the result can fail on its way to a client of UTF-8."""
+        self._prefix: Function | None = None if executable.short is None else confinement_of(executable.plan.root)
         self._standings: dict[int, Standing] = {}
         self._is_signed = False
         self._signature: Signature | None = None
         self._results: RowCodec | None = None
         self._packing: Packing | None = None
+
+    def prefix(self, ctx: Parameters) -> bytes | None:
+        """The prefix of all keys that a short query reads, if one value of the shard key confines it."""
+        try:
+            found: bytes | None = None if self._prefix is None else self._prefix((), ctx)
+        except QueryError:  # the query itself may never come to that expression
+            return None
+        return found
 
     def standing_at(self, node: int) -> Standing:
         """How the plan has fared at a node."""

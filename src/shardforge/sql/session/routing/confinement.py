@@ -1,0 +1,70 @@
+"""Finds the one value of the shard key under which a query reads all its rows."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from shardforge.encoding.keys import shard_key_prefix
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.catalog.keyspace import column_of
+from shardforge.sql.execute.access import AccessReader
+from shardforge.sql.execute.expressions import Function, compile_expression
+from shardforge.sql.plan import nodes
+from shardforge.sql.plan.table_forms import space_of
+
+
+class _Tenant:
+    """For each column of the shard key, the expressions that the scans compare it with."""
+
+    def __init__(self, columns: list[list[Function]], types: list[int]) -> None:
+        self._columns = columns
+        self._types = types
+
+    def prefix(self, row: Any, ctx: Any) -> bytes | None:
+        values: list[Any] = []
+        for functions in self._columns:
+            found = [function(row, ctx) for function in functions]
+            if found[0] is None or found.count(found[0]) < len(found):
+                return None
+            values.append(found[0])
+        return shard_key_prefix(values, self._types)
+
+
+def confinement_of(plan: nodes.Node) -> Function | None:
+    """A function of the parameters: the prefix of all keys that the plan reads, or None if they have none."""
+    scans = [node for node in nodes.all_below(plan) if isinstance(node, nodes.TableScan)]
+    first = scans[0]
+    if len(scans) == 1 and first.access.single and first.access.index.primary:
+        values = (*[match.expression for match in first.access.equal], *(first.access.shard or ()))
+        return None if walk.references(values) else AccessReader(first.table, first.access, {}).key
+    types = _shard_key_types(first)
+    if not types or any(_shard_key_types(scan) != types for scan in scans):
+        return None
+    columns = [_compared_with(scans, place) for place in range(len(types))]
+    return _Tenant(columns, types).prefix if all(columns) else None
+
+
+def _shard_key_types(scan: nodes.TableScan) -> list[int]:
+    """There are none unless the scan stays under one value."""
+    if scan.access.shard is None or scan.access.gathers:
+        return []
+    return [column_of(scan.table, attnum).type_oid for attnum in space_of(scan.table, scan.access.index).shard_key]
+
+
+def _compared_with(scans: list[nodes.TableScan], place: int) -> list[Function]:
+    """The given values for a column of the shard key. A scan may also take it from the same column of another scan."""
+    joined = {
+        column
+        for scan in scans
+        for column, attnum in zip(scan.columns, scan.attnums, strict=True)
+        if attnum == scan.table.sharding.shard_key[place]
+    }
+    given: list[tree.Expression] = []
+    for scan in scans:
+        assert scan.access.shard is not None, "it stays under one value"
+        value = scan.access.shard[place]
+        while isinstance(value, tree.Relabel):
+            value = value.arg
+        if value not in given and not (isinstance(value, tree.ColumnRef) and value.column in joined):
+            given.append(value)
+    return [] if walk.references(given) else [compile_expression(value, {}) for value in given]
