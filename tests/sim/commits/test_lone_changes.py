@@ -14,6 +14,7 @@ from shardforge.txn.reclaim import ReclaimedLocks
 from tests.sim.commit_scenes import Scene, assert_fails, play
 from tests.sim.commits import lone_scenes as scenes
 from tests.sim.mutation import mutated
+from tests.sim.seeds import assert_noticed
 
 NO_RECEIPT = Application._commit_each, "self.batch.append(command.receipt)", "pass"
 NOT_OVER = LoneChanges.conclude, "self._leader.receipts.answers[draft.txn] = answer", "pass"
@@ -86,3 +87,10 @@ def test_clients_see_nothing_wrong(scene: Scene) -> None:
 @pytest.mark.interpreted
 def test_a_build_without_the_rule_is_noticed(name: str) -> None:
     assert_fails(*MUTANTS[name])
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_the_counter_notices_increments_without_receipts() -> None:
+    with mutated(*NO_RECEIPT):
+        assert_noticed(minutes=0.1, workload="counter", faults=("split", "merge", "move"), by="which is not from")

@@ -467,15 +467,13 @@ class ChangeMade(Answer, frozen=True, tag=160):
 
 
 class ChangeDeclined(Answer, frozen=True, tag=161):
-    """The change has had no effect, and never will have. Reasons from 2 on are those of `compute`."""
+    """The change has had no effect, and never will have. Only `compute` gives a reason other than 0."""
 
     reason: int
 
 
 ChangeAnswer: TypeAlias = ChangeMade | ChangeDeclined
 DECLINED: Final = ChangeDeclined(0)
-HELD: Final = ChangeDeclined(1)
-"""An ordinary transaction has the row."""
 
 
 class RunQuery(Call["QueryRows | ChangeDeclined"], frozen=True, tag=62):

@@ -8,7 +8,8 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
+from itertools import pairwise
+from typing import Any, Protocol
 
 from shardforge.errors import QueryError
 from shardforge.sim.checkers import (
@@ -39,6 +40,7 @@ from shardforge.sql.session.session import Session
 KEYS = 4
 ACCOUNTS = 4
 OPENING_BALANCE = 100
+INCREMENT = "UPDATE counter SET n = n + 1 WHERE id = 1 RETURNING n"
 WATCHED_US = 300_000
 
 
@@ -271,8 +273,7 @@ class Counter:
     """Increments at READ COMMITTED: each acknowledged one counts once, and no read goes back in time."""
 
     def __init__(self) -> None:
-        self.increments: list[Operation] = []
-        self.reads: list[Operation] = []
+        self.operations: list[Operation] = []
 
     async def prepare(self, session: Session) -> None:
         """One counter at zero."""
@@ -280,32 +281,36 @@ class Counter:
         await session.execute("INSERT INTO counter VALUES (1, 0) ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """Add one, or look."""
-        if client.random.random() < 0.7:
-            operation = Operation("write", 1, 1, client.rank())
-            self.increments.append(operation)
-            sql = "UPDATE counter SET n = n + 1 WHERE id = 1"
-        else:
-            operation = Operation("read", 1, None, client.rank())
-            self.reads.append(operation)
-            sql = "SELECT n FROM counter WHERE id = 1"
-        answer = await client.attempt(lambda session: rows_of(session, sql))
+        """Add one, or look. Most increments are lone changes, and some hold the row in a block."""
+        chance = client.random.random()
+        operation = Operation("write" if chance < 0.7 else "read", 1, None, client.rank())
+        self.operations.append(operation)
+        sql = INCREMENT if operation.kind == "write" else "SELECT n FROM counter WHERE id = 1"
+        answer = await client.attempt(self._in_block if chance < 0.05 else lambda session: rows_of(session, sql))
         operation.ended, operation.outcome = client.rank(), answer.outcome
-        if operation.kind == "read" and answer.value:
+        if answer.value:
             operation.value = answer.value[0][0]
 
+    async def _in_block(self, session: Session) -> list[tuple[Any, ...]]:
+        await session.execute("BEGIN")
+        rows = await rows_of(session, INCREMENT)
+        await session.execute("COMMIT")
+        return rows
+
     async def judge(self, session: Session) -> list[str]:
-        """Bounds for every read, and for the end."""
+        """Bounds for every value that was read or returned, and for the last. No two increments return the same."""
         [(last,)] = await rows_of(session, "SELECT n FROM counter WHERE id = 1")
-        after = max((o.ended for o in [*self.increments, *self.reads]), default=0.0) + 1
+        after = max((o.ended for o in self.operations), default=0.0) + 1
         final = Operation("read", 1, last, after, after, "ok")
+        increments = [o for o in self.operations if o.kind == "write"]
+        returned = sorted(o.value for o in increments if o.outcome == "ok")
         wrong = []
-        for read in [*(o for o in self.reads if o.outcome == "ok"), final]:
-            least = sum(o.outcome == "ok" and o.ended < read.began for o in self.increments)
-            most = sum(o.outcome != "refused" and o.began < read.ended for o in self.increments)
-            if not least <= read.value <= most:
-                wrong.append(f"a read saw {read.value}, which is not from {least} to {most}")
-        return wrong
+        for seen in [final, *(o for o in self.operations if o.outcome == "ok")]:
+            least = sum(o.outcome == "ok" and (o.ended < seen.began or o is seen) for o in increments)
+            most = sum(o.outcome != "refused" and o.began < seen.ended for o in increments)
+            if not least <= seen.value <= most:
+                wrong.append(f"a {seen.kind} saw {seen.value}, which is not from {least} to {most}")
+        return wrong + [f"two increments returned {one}" for one, other in pairwise(returned) if one == other]
 
 
 class Once:
