@@ -24,7 +24,7 @@ from shardforge.sim.cluster import MAX_STALENESS_MS
 from shardforge.sim.network import RAFT
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.transaction.stale_reads import Past
+from shardforge.sql.session.transaction.stale_reads import StaleReading
 from shardforge.storage import mvcc
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.feeds.history import History
@@ -77,7 +77,7 @@ async def _follower(s: Stage, level: str) -> Session:
     await asyncio.sleep(MAX_STALENESS_MS / 1000)
     session = s.cluster[3].session(await s.cluster[3].lifecycle.stale_reads.ready("bounded"))
     await session.execute(f"SET shardforge.consistency_level = '{level}'")
-    assert session.instance.reads_past
+    assert session.instance.is_stale
     return session
 
 
@@ -161,7 +161,10 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
         a_follower_falls_behind,
         patch.object(closed, "_holds", lambda *_: True),
     ),
-    "bounded readers that accept any age": (a_follower_falls_behind, patch.object(Past, "_age_us_max", lambda _: None)),
+    "bounded readers that accept any age": (
+        a_follower_falls_behind,
+        patch.object(StaleReading, "_age_us_max", lambda _: None),
+    ),
     "reading where versions were collected": (
         a_snapshot_at_a_follower_outlives_its_versions,
         mutated(checked, "timestamp < shard.replica.gc_threshold", "False"),

@@ -146,7 +146,7 @@ def test_a_minority_reads_the_past_and_writes_nothing() -> None:
             assert (await failure(past, sql)).sqlstate == "25006"
         connected = await cluster.session(3)
         for replica in cluster[3].host.replicas:  # as when the node is back, and what was removed meanwhile arrives
-            replica.gc_threshold = stale.standby.follower.timestamp + 1
+            replica.gc_threshold = stale.standby.stale_store.timestamp + 1
         assert [(await failure(past, sql)).sqlstate for sql in reads] == ["72000"] * 2
         cluster.heal()
         await until(lambda: stale.standby is None)

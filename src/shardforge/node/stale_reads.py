@@ -157,10 +157,10 @@ class StaleReads:
         store = self._opened()
         try:
             if self.standby is None and store is not None and self._has_catalog(store):
-                log.info("no majority is reached: this node reads the past only")
+                log.info("no majority is reached: this node answers only stale reads")
                 self.standby = self._made(store, standby=True)
         except DatabaseError as error:  # a replica may be damaged or being replaced, and the caller looks again
-            log.debug("this node cannot read the past now: %s", error)
+            log.debug("this node cannot answer stale reads now: %s", error)
 
     @property
     def cut_off(self) -> bool:
@@ -200,7 +200,7 @@ class StaleReads:
             plans=PlanCache(self._live.now.sql.statement_cache_size),
             set_log_level=self._set_log_level,
             started_us=self._started_us,
-            follower=store,
+            stale_store=store,
             standby=standby,
             process_ids=ProcessIds(self._host.node, 0),
         )

@@ -114,7 +114,7 @@ class Logins:
 
     async def needs_password(self, instance: Instance, attempt: Attempt) -> bool:
         """See the function."""
-        if instance.reads_past:  # this node may not have been a member since the last ALTER SYSTEM
+        if instance.is_stale:  # this node may not have been a member since the last ALTER SYSTEM
             await read_settings(instance)
         return needs_password(instance.config.security, attempt, instance.catalog.groups_of(attempt.user))
 

@@ -151,7 +151,7 @@ class Sessions:
 
     @property
     def serves(self) -> bool:
-        """Whether this node serves, and not only what it holds of the past."""
+        """Whether this node serves, and not only stale reads."""
         return self.instance is not None and self.instance.store.coordinator.serves()
 
     @property
@@ -228,7 +228,7 @@ class Sessions:
             "session_authorization": role.name,
             "is_superuser": "on" if role.superuser else "off",
             **{name.lower(): value for name, value in usable(own).items() if name.lower() not in IDENTITY},
-            **(_STANDBY if instance.reads_past else {}),
+            **(_STANDBY if instance.is_stale else {}),
         }
         defaults = inherited | chosen
         given = {name.lower(): value for name, value in given.items()}
@@ -282,7 +282,7 @@ class Sessions:
     async def login_key(self, instance: Instance) -> bytes:
         """The cluster's key for what clients are shown of passwords."""
         if not self._login_key:
-            self._login_key = await login_key(instance.store.coordinator, writes=not instance.reads_past)
+            self._login_key = await login_key(instance.store.coordinator, writes=not instance.is_stale)
         return self._login_key
 
     # ---- ending ----------------------------------------------------------------------------------

@@ -97,7 +97,7 @@ class Client:
         standby: bool = False,
         seconds: float = TIMEOUT_SECONDS,
     ) -> Answer[T]:
-        """Run `work` in a session of its own on a node that serves; `standby`: on one that reads the past only."""
+        """Run `work` in a session of its own on a node that serves; `standby`: on one that answers only stale reads."""
         answer = await self._attempt(work if standby else partial(self._watched, work), standby, seconds)
         self.answers[answer.outcome] = self.answers.get(answer.outcome, 0) + 1
         return answer

@@ -200,7 +200,7 @@ def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.Monk
         monkeypatch.setattr(stale_reads, "_ask", ask_nothing)
         await silent.wait()  # the answer to a question that was under way would make the data fresh again
         closed = stale_reads.closed
-        await until(lambda: reader.instance.follower.ready(None) and not closed.waiting)
+        await until(lambda: reader.instance.stale_store.ready(None) and not closed.waiting)
         closed.asked_us -= reader.instance.config.replication.max_staleness_ms * 1000
         for sql in (
             "SELECT count(*) FROM t",

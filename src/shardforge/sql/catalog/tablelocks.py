@@ -194,7 +194,7 @@ class TableLocks:
         self.waits = LockWaits()
         """The catalog puts the node's own here, so that one graph has the waits for tables and rows."""
         self.everywhere: Everywhere | None = None
-        """None where only the past is read."""
+        """None for stale reads."""
 
     def is_used(self, table: int) -> bool:
         """Whether anybody holds or wants a lock on it."""

@@ -71,7 +71,7 @@ class Instance:
     """Set by the server: cancel a session's statement, or end the session."""
     neighbours: Callable[[], list[Instance]] = lambda: []  # noqa: PIE807 - mypyc takes no class here
     """Set by the server: all instances of this process."""
-    follower: StaleStore | None = None
+    stale_store: StaleStore | None = None
     """The store, where it reads at closed timestamps."""
     standby: bool = False
     """Whether it does so because this node reaches no majority, whatever its sessions have asked for."""
@@ -105,13 +105,13 @@ class Instance:
         return self.live.now
 
     def node_sessions(self) -> dict[int, Process]:
-        """The sessions of this process, also those that read the past beside this instance."""
+        """The sessions of this process, also those of stale reads beside this instance."""
         return {pid: one for instance in (*self.neighbours(), self) for pid, one in instance.sessions.items()}
 
     @property
-    def reads_past(self) -> bool:
+    def is_stale(self) -> bool:
         """Whether nothing is written here, and what is read may be older than what was committed."""
-        return self.follower is not None
+        return self.stale_store is not None
 
     def sizes(self, snapshot: CatalogSnapshot) -> Sizes:
         """How many bytes things take."""

@@ -72,7 +72,7 @@ class LargeObjects:
     async def store(self, mode: TableLockMode) -> LargeObjectStore:
         """The database's large objects, locked as a statement locks its tables; made when there are none yet."""
         session = self._session
-        if session.past is not None:
+        if session.stale is not None:
             raise unsupported("large objects on a node that only reads old data")
         while (tables := tables_of(session.catalog)) is None:
             await self._make_tables()

@@ -9,7 +9,7 @@ from shardforge.errors import NetworkError
 from shardforge.ids import SESSION_NODES, SESSIONS_PER_NODE
 
 _READS_PAST: Final = SESSION_NODES * SESSIONS_PER_NODE
-"""This bit keeps sessions that read the past from the temporary schemas of the others, which their catalog has too."""
+"""This bit keeps sessions of stale reads from the temporary schemas of the others, which their catalog has too."""
 _STRIDE: Final = 4099
 """Each incarnation counts from another place, so that a restarted node does not repeat its last ids at once."""
 

@@ -255,8 +255,8 @@ class Session(SessionState):
         self._unlock()
         if self.channels.changed:
             self.channels.transaction_ended(committed=committed)
-        if self.past is not None:
-            self.past.ended()
+        if self.stale is not None:
+            self.stale.ended()
         self.settings.end_transaction(committed=committed)
         if self.settings.transaction_timeout_ms:  # a script or a procedure goes on with the next transaction
             self.timer.restart()
@@ -347,8 +347,8 @@ class Session(SessionState):
         self.in_script = False
         self.routines.bound = None
         self.state = "active"
-        if self.past is not None:
-            self.past.look(self._transaction)
+        if self.stale is not None:
+            self.stale.look(self._transaction)
 
     def _reads_newest(self) -> bool:
         """Whether a read of one row needs no transaction, and no lock that could have to be waited for."""
@@ -369,7 +369,7 @@ class Session(SessionState):
         short = executable.short
         if (short is None and executable.one_row is None) or self.instance.catalog.is_marked():
             return None
-        if self.past is not None and not self.past.try_ready():
+        if self.stale is not None and not self.stale.try_ready():
             return None
         params = prepared.arguments(params)
         if short is not None and self._reads_newest() and self.is_fresh(prepared):
@@ -400,12 +400,12 @@ class Session(SessionState):
                 return routed
         rows = query.try_rows(self._transaction, context, params)
         if isinstance(rows, MissingRow):
-            return ParkedRead(self, prepared, rows, query) if self.past is None else None
+            return ParkedRead(self, prepared, rows, query) if self.stale is None else None
         return selected(prepared.columns, rows)
 
     def _run_within(self, prepared: Prepared, executable: Executable, params: Sequence[Any]) -> Outcome | Parked | None:
         """As `try_run`, in the session's transaction."""
-        if self.past is not None or self.settings.as_of:
+        if self.stale is not None or self.settings.as_of:
             return None
         short, one_row = executable.short, executable.one_row
         if one_row is not None and self.read_only:
@@ -460,22 +460,22 @@ class Session(SessionState):
                 raise
         params = prepared.arguments(params)
         context = self.context_for(prepared)
-        past = self.past
-        if past is not None:
-            past.check(prepared)
+        stale = self.stale
+        if stale is not None:
+            stale.check(prepared)
         transaction = context.transaction = self.transaction()
-        if past is None:
+        if stale is None:
             transaction.begin_statement()
         if prepared.locks or prepared.reads or prepared.needs or not self.is_current(prepared):
             prepared = await readiness.made_ready(self, prepared, transaction)
             executable = prepared.executable
             if executable is None:  # a rule was made meanwhile
                 return await dispatch.run(self, prepared, params)
-        if past is not None:
-            prepared = await past.begin_statement(transaction, prepared, self.refreshed)
+        if stale is not None:
+            prepared = await stale.begin_statement(transaction, prepared, self.refreshed)
             executable = prepared.executable
             assert executable is not None, "checked to be a query"
-            return Outcome("SELECT", prepared.columns, batches=past.stream(executable.stream(self.context(), params)))
+            return Outcome("SELECT", prepared.columns, batches=stale.stream(executable.stream(self.context(), params)))
         planning = readiness.Replanner(self, prepared, executable)
         if prepared.kind == "select":
             return Outcome("SELECT", prepared.columns, batches=await executable.open(context, params, wanted, planning))

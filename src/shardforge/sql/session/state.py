@@ -33,7 +33,7 @@ from shardforge.sql.session.runner import Runner
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.transaction import as_of
 from shardforge.sql.session.transaction.sequence_use import SequenceUse
-from shardforge.sql.session.transaction.stale_reads import Past
+from shardforge.sql.session.transaction.stale_reads import StaleReading
 from shardforge.txn.coordinator import Coordinator, Transaction
 
 
@@ -78,7 +78,7 @@ class SessionState(Process):
         self._catalog_functions: CatalogFunctions | None = None
         self._functions_for: Names | None = None
         self._known_names: Names | None = None
-        self.past = Past(instance, settings, self._current_catalog) if instance.reads_past else None
+        self.stale = StaleReading(instance, settings, self._current_catalog) if instance.is_stale else None
         """Its stale reads, if its instance is for those."""
         self.sequences = SequenceState(settings, SequenceUse(self, instance.catalog.locks, self._current_catalog))
         self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
@@ -86,15 +86,15 @@ class SessionState(Process):
         settings.tell_version(instance.catalog.current(database).database.postgresql_version)
         settings.gate = self.coordinator.client.host.gate
         settings.catalog_now = self.catalog_functions
-        settings.follows = instance.reads_past and not instance.standby
+        settings.follows = instance.is_stale and not instance.standby
 
     # ------------------------------------------------------------ catalog
 
     @property
     def catalog(self) -> CatalogSnapshot:
         """The catalog that statements are bound to now."""
-        if self.past is not None and self.past.schema is not None:
-            return self.past.schema
+        if self.stale is not None and self.stale.schema is not None:
+            return self.stale.schema
         if self.overlay is not None:
             self.overlay = self.instance.catalog.refresh(self.overlay)
             return self.overlay
@@ -241,12 +241,12 @@ class SessionState(Process):
     @property
     def read_only(self) -> bool:
         """Whether the transaction may not write, by its own choice or because this node cannot."""
-        return self.settings.reads_only or self.past is not None
+        return self.settings.reads_only or self.stale is not None
 
     def adopt_transaction_defaults(self) -> None:
         """Outside a block, the next transaction has the session's defaults; an implicit one keeps its modes."""
         if self.status == "I" and self._transaction is None:
-            self.settings.adopt_transaction_defaults(reads_only=self.past is not None)
+            self.settings.adopt_transaction_defaults(reads_only=self.stale is not None)
 
     def transaction(self) -> Transaction:
         """The transaction of the current statement, begun when there is none."""
@@ -258,8 +258,8 @@ class SessionState(Process):
         return self._transaction
 
     def unique_us(self) -> int:
-        """A time since 2000 above all that any process has had. A session that reads the past has only its clock."""
-        now = self.transaction_us if self.instance.reads_past else wait_here(self.coordinator.oracle.next())
+        """A time since 2000 above all that any process has had. A session of stale reads has only its clock."""
+        now = self.transaction_us if self.instance.is_stale else wait_here(self.coordinator.oracle.next())
         return now - UNIX_EPOCH_TO_2000_US
 
     def take_back(self, transaction: Transaction | None) -> None:
@@ -270,7 +270,7 @@ class SessionState(Process):
         settings, coordinator = self.settings, self.coordinator
         self._modes = settings.modes
         if settings.as_of:
-            transaction = coordinator.begin_at(as_of.moment_of(settings, serves=not self.instance.reads_past))
+            transaction = coordinator.begin_at(as_of.moment_of(settings, serves=not self.instance.is_stale))
         else:
             transaction = coordinator.begin(settings.isolation_level, read_only=self.read_only)
         transaction.definitions = self.instance.catalog
@@ -300,6 +300,6 @@ class SessionState(Process):
 
     def _begin_for_channels(self, command: str) -> None:
         """LISTEN, UNLISTEN and NOTIFY take effect at a commit, so they need a transaction, also without BEGIN."""
-        if self.past is not None:
-            raise TransactionError(f"cannot execute {command} during recovery", "25006", hint=self.past.hint)
+        if self.stale is not None:
+            raise TransactionError(f"cannot execute {command} during recovery", "25006", hint=self.stale.hint)
         self.transaction()

@@ -45,7 +45,7 @@ def schema_of(session: SessionState) -> str:
 def oid_of(session: SessionState, *, committed: bool) -> int:
     """The oid of the session's temporary schema; 0 when it has none. `committed`: before its transaction."""
     before = session.instance.catalog.snapshot_of(session.database_id)
-    if session.instance.reads_past or before is None:
+    if session.instance.is_stale or before is None:
         return 0
     snapshot = before if committed else session.catalog
     schema = snapshot.schema_by_name(f"{TEMPORARY_PREFIX}{session.process_id}")

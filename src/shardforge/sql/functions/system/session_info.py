@@ -224,13 +224,13 @@ def pg_notification_queue_usage(context: EvalContext) -> float:
 @implements("pg_last_xact_replay_timestamp", context=True)
 def last_replayed(context: EvalContext) -> int | None:
     """The time of a follower's reads; NULL on other nodes."""
-    follower = context.session.instance.follower
+    follower = context.session.instance.stale_store
     return None if follower is None or not follower.timestamp else follower.time_us - UNIX_EPOCH_TO_2000_US
 
 
 # ---------------------------------------------------------------- what is constant here
 
 implements("pg_jit_available")(lambda: False)
-implements("pg_is_in_recovery", context=True)(lambda context: bool(context.session.instance.reads_past))
+implements("pg_is_in_recovery", context=True)(lambda context: bool(context.session.instance.is_stale))
 implements("pg_trigger_depth", context=True)(lambda context: context.session.routines.trigger_depth)
 implements("pg_tablespace_location")(lambda oid: "")

@@ -1,6 +1,6 @@
 """This package holds what the sessions of different processes share.
 
-`sharing.share` joins an instance to the others for one membership. An instance that reads the past is never joined,
+`sharing.share` joins an instance to the others for one membership. An instance for stale reads is never joined,
 and its sessions see only each other.
 
     advisory_table  advisory_client    advisory locks at the controller, and in their holders' process

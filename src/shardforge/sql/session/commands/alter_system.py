@@ -37,8 +37,8 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
         raise QueryError(f"permission denied to {what}", "42501")
     if session.in_block or session.routines.running:
         raise TransactionError("ALTER SYSTEM cannot run inside a transaction block", "25001")
-    if session.past is not None:
-        raise read_only.refusal("ALTER SYSTEM", session.past.hint)
+    if session.stale is not None:
+        raise read_only.refusal("ALTER SYSTEM", session.stale.hint)
     name = KEY_NAMES.get(name, name)
     value = value_of(setting) if setting["kind"] == "VAR_SET_VALUE" else None
     if name:

@@ -138,7 +138,7 @@ def try_run(session: Session, prepared: Prepared) -> Outcome | Parked | None:
 
 async def _ddl(session: Session, prepared: Prepared) -> Outcome:
     if session.read_only and next(iter(prepared.node)) not in read_only.ALLOWED:
-        hint = "" if session.past is None else session.past.hint
+        hint = "" if session.stale is None else session.stale.hint
         raise read_only.refusal(read_only.command_name(prepared.node), hint)
     forget_leftovers(session.instance)
     tag = await concurrently.run(session, prepared.node, prepared.text)

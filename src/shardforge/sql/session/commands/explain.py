@@ -134,20 +134,20 @@ def _explain_steps(prepared: Prepared) -> list[str]:
 
 async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]) -> list[str]:
     assert inner.executable is not None, "checked by the caller"
-    context, past = session.context(), session.past
+    context, stale = session.context(), session.stale
     transaction = context.transaction = session.transaction()
-    if past is None:
+    if stale is None:
         transaction.begin_statement()
     else:
-        past.check(inner)
+        stale.check(inner)
     inner = await made_ready(session, inner, transaction)
-    if past is not None:
-        inner = await past.begin_statement(transaction, inner, session.refreshed)
+    if stale is not None:
+        inner = await stale.begin_statement(transaction, inner, session.refreshed)
     executable = inner.executable
     if executable is None:  # a rule was made meanwhile
         raise serialization_failure(cause="change of a definition")
     begun_ns = session.instance.clock.monotonic_ns()
-    planning = Replanner(session, inner, executable) if past is None else None
+    planning = Replanner(session, inner, executable) if stale is None else None
     return [*await executable.analyze(context, params, planning), _time_since(session, begun_ns)]
 
 

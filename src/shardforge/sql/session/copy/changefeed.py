@@ -124,7 +124,7 @@ async def open_feed(session: SessionState, node: Node, options: Options) -> Outc
     relation = node.get("relation")
     if relation is None or node.get("is_from") or node.get("attlist"):
         raise unsupported("a change feed of anything but a whole table")
-    if session.instance.reads_past:
+    if session.instance.is_stale:
         raise unsupported("a change feed on a node that no majority leads")
     name = relation["relname"]
     catalog = session.instance.catalog

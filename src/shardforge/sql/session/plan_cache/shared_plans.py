@@ -40,8 +40,8 @@ def prepare_sent(session: SessionState, request: Request, statement: Statement) 
     try:
         return _prepare_missing(session, request, checked(statement))
     except QueryError as error:
-        if session.past is not None and error.sqlstate in _UNDEFINED:
-            session.past.check_names()
+        if session.stale is not None and error.sqlstate in _UNDEFINED:
+            session.stale.check_names()
         if not session.instance.catalog.is_marked():
             raise
     takes_long()

@@ -97,7 +97,7 @@ async def run(session: Session, text: str) -> Outcome | Sender:
     words = _Words(text)
     if words.take("IDENTIFY_SYSTEM"):
         words.options()
-        key = await login_key(session.coordinator, writes=session.past is None)
+        key = await login_key(session.coordinator, writes=session.stale is None)
         system = int.from_bytes(hashlib.sha256(b"system" + key).digest()[:8]) >> 1
         stale = session.coordinator.stale
         now = await session.coordinator.oracle.next() if stale is None else stale.closed

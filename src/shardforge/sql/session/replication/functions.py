@@ -105,8 +105,8 @@ class ReplicationFunctions:
     async def emit(self, prefix: str, content: bytes, *, transactional: bool) -> Timestamp:
         """Write a message for the slots of the database, and return a position. Raises: 25006, 53100, 55000."""
         session, coordinator = self._session, self._session.coordinator
-        if session.past is not None or (transactional and session.read_only):
-            raise read_only.refusal("pg_logical_emit_message()", "" if session.past is None else session.past.hint)
+        if session.stale is not None or (transactional and session.read_only):
+            raise read_only.refusal("pg_logical_emit_message()", "" if session.stale is None else session.stale.hint)
         if not coordinator.client.host.gate.allows(ClusterVersion.V0_4):
             raise QueryError("a message cannot be emitted until the cluster's version is 0.4", "55000")
         coordinator.check_room()  # the journal consists of deletions, which a full disk lets pass

@@ -201,8 +201,8 @@ class SessionSlots:
         session = self._session
         if session.access is not None and not session.access.role.replication:
             raise QueryError("must be superuser or replication role to use replication slots", "42501")
-        if session.past is not None:
-            raise read_only.refusal("a command on a replication slot", session.past.hint)
+        if session.stale is not None:
+            raise read_only.refusal("a command on a replication slot", session.stale.hint)
 
 
 async def keep_slots(instance: Instance) -> None:

@@ -36,7 +36,7 @@ _POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
 async def _begun(session: SessionState, prepared: Prepared) -> Ddl:
     if session.read_only:
         raise read_only.refusal(
-            read_only.command_name(prepared.node), "" if session.past is None else session.past.hint
+            read_only.command_name(prepared.node), "" if session.stale is None else session.stale.hint
         )
     await session.instance.catalog.catch_up()
     return Ddl(begin_ddl(session), prepared.text)

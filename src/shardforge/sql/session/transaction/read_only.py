@@ -73,7 +73,11 @@ def refusal(command: str, hint: str = "") -> TransactionError:
 
 def admits(session: SessionState, table: object) -> bool:
     """Let the session's read-only transaction write the table, if that is a temporary one. False: it may not."""
-    if session.past is not None or session.settings.as_of or not (isinstance(table, Table) and table.temporary_session):
+    if (
+        session.stale is not None
+        or session.settings.as_of
+        or not (isinstance(table, Table) and table.temporary_session)
+    ):
         return False
     session.transaction().writes_temporary = True
     return True
@@ -83,7 +87,7 @@ def check_writes(session: SessionState, prepared: Prepared) -> None:
     """Raise 25006 for a query that changes or locks rows of other tables than temporary ones."""
     written = [use.table for use in prepared.locks if use.mode is not TableLockMode.ACCESS_SHARE]
     if not all(admits(session, session.catalog.table_by_id(table)) for table in written):
-        refuse_writes(prepared, "" if session.past is None else session.past.hint)
+        refuse_writes(prepared, "" if session.stale is None else session.stale.hint)
 
 
 def refuse_writes(prepared: Prepared, hint: str = "") -> None:

@@ -29,7 +29,7 @@ async def made_ready(session: SessionState, prepared: Prepared, transaction: Tra
     prepared = await locked(session, prepared)
     if transaction.as_of:
         as_of.check_tables(catalog, prepared, await transaction.past_timestamp())
-    elif not transaction.snapshot and session.past is None and _needs_snapshot(prepared, transaction):
+    elif not transaction.snapshot and session.stale is None and _needs_snapshot(prepared, transaction):
         draws = 1
         while True:
             snapshot = await transaction.read_timestamp()

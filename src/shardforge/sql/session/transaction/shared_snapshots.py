@@ -52,7 +52,7 @@ def check_importing(session: Session) -> None:
     if session.settings.isolation_level is Isolation.READ_COMMITTED:
         message = "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ"
         raise QueryError(message, "0A000")
-    if session.past is not None or session.settings.as_of:
+    if session.stale is not None or session.settings.as_of:
         raise unsupported("importing a snapshot into a transaction that reads the past")
 
 

@@ -43,16 +43,16 @@ class Stream:
         await self._batches.aclose()
 
 
-class Past:
-    """How one session reads the past."""
+class StaleReading:
+    """The stale reads of one session."""
 
     def __init__(self, instance: Instance, settings: Settings, catalog: Callable[[], CatalogSnapshot]) -> None:
         self.schema: CatalogSnapshot | None = None
         """The catalog of a timestamp that the transaction keeps; None: statements are bound to the current one."""
         self._drawn: CatalogSnapshot | None = None
         self._streams: WeakSet[Stream] = WeakSet()
-        assert instance.follower is not None, "it reads the past"
-        self._store = instance.follower
+        assert instance.stale_store is not None, "its instance is for stale reads"
+        self._store = instance.stale_store
         self._instance = instance
         self._settings = settings
         self._catalog = catalog
@@ -86,7 +86,7 @@ class Past:
         return repeats or any(one.open for one in self._streams)
 
     def check(self, prepared: Prepared) -> None:
-        """Nothing is written; on a standby, tables are read only by those who accept the past."""
+        """Nothing is written; on a standby, tables are read only by those who accept stale reads."""
         if prepared.kind != "select":
             detail = "This node cannot reach a majority of the cluster."
             raise TransactionError(
