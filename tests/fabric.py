@@ -123,3 +123,8 @@ class LocalNetwork:
     def serve(self, method: str, handler: CallHandler) -> None:
         """Who answers calls of a method."""
         self._answer[method] = handler
+
+
+def no_peers() -> LocalNetwork:
+    """The network of a node that is alone and stays so."""
+    return Fabric().network(NodeId(0))

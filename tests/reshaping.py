@@ -6,9 +6,9 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.node.controller.shard_map import ShardMap
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.rpc.calls import Calls
-from shardforge.shard.peers import NoPeers
 from shardforge.txn.shards.controller_rows import ControllerRows
 from shardforge.txn.store import Store
+from tests.fabric import no_peers
 from tests.inline import Inline
 from tests.peers import until
 
@@ -16,7 +16,7 @@ from tests.peers import until
 async def map_of(store: Store) -> ShardMap:
     """The map as a new controller finds it."""
     node, clock = store.host.node, SystemClock()
-    leaders = ShardLeaders(store.services, Calls(node, NoPeers(), lambda: node), Inline())
+    leaders = ShardLeaders(store.services, Calls(node, no_peers(), lambda: node), Inline())
     shards = ShardMap(ControllerRows(store, clock), store.client, clock, leaders, lambda _: node)
     await shards.load()
     return shards

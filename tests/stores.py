@@ -12,7 +12,6 @@ from shardforge.ports import Blocking, Clock
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.host import FilesOf, Host
 from shardforge.shard.leader.reads import Passes
-from shardforge.shard.peers import NoPeers
 from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.storage.layout import DataDirectory
@@ -20,6 +19,7 @@ from shardforge.txn.hosts import open_host, replica_options, report_failure
 from shardforge.txn.membership import join
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.store import Store
+from tests.fabric import no_peers
 
 
 class LoneStore(Store):
@@ -51,7 +51,7 @@ def _no_filters(_data: bytes) -> Passes:
 
 async def _alone(host: Host, config: Config, clock: Clock, blocking: Blocking) -> LoneStore:
     retention_us = config.storage.gc_retention_sec * 1_000_000
-    services = ShardServices(host, NoPeers(), lambda: (), clock, blocking, retention_us, _no_filters)
+    services = ShardServices(host, no_peers(), lambda: (), clock, blocking, retention_us, _no_filters)
     host.start()
     services.start()
     while waiting := [replica for replica in host.replicas if not replica.led_term]:
@@ -77,7 +77,7 @@ async def start_store(
     """A store of one node over given shards; returns when all of them serve."""
     node = NodeId(config.cluster.node_id or 1)
     options = replica_options(config)
-    host = Host(node, files_of, NoPeers(), clock, blocking, options, random.Random(0), on_failure)
+    host = Host(node, files_of, no_peers(), clock, blocking, options, random.Random(0), on_failure)
     host.open(shards)
     return await _alone(host, config, clock, blocking)
 
@@ -92,6 +92,6 @@ async def open_store(
     """Open, or make, the store of a node that is alone; `directory` None: in memory."""
     node = NodeId(config.cluster.node_id or 1)
     host = open_host(
-        directory, config, clock, blocking, NoPeers(), random.Random(0), node, [node], None, None, on_failure
+        directory, config, clock, blocking, no_peers(), random.Random(0), node, [node], None, None, on_failure
     )
     return await _alone(host, config, clock, blocking)

@@ -16,7 +16,7 @@ import msgspec
 
 from shardforge.errors import NetworkError
 from shardforge.ids import NodeId, ShardId
-from shardforge.ports import CALL_SECONDS, CallHandler, Clock, Network, refused
+from shardforge.ports import Clock, Network
 from shardforge.raft.messages import Message
 from shardforge.shard.wire import WORKING, Addressed, Envelope, Frame, Returned, decode_frame, encode
 from shardforge.versions import ClusterVersion, VersionGate
@@ -58,6 +58,9 @@ class Peers:
         self._due = False
         self._stirred = False
         """Whether anything was added since the frames last looked whether to leave."""
+        self._items = 0
+        self._shared = False
+        """Whether the last frames had several items. If not, a single item waits for nothing."""
         self._sent_ns = 0
         self._number = clock.wall_us()
         """The number of the last frame. A process that starts again does not use its former numbers."""
@@ -95,7 +98,8 @@ class Peers:
 
     def stir(self) -> None:
         """There is more to send."""
-        self._stirred = True
+        self._stirred = self._due or self._shared
+        self._items += 1
         if not self._due:
             self._due = True
             asyncio.get_running_loop().call_soon(self._flush)
@@ -118,6 +122,7 @@ class Peers:
         finally:
             self._due = False
         frames, self._unsent, self._sent_ns = self._unsent, {}, now_ns
+        self._shared, self._items = self._items > 1, 0
         for node, unsent in frames.items():
             if unsent.calls or unsent.answers:
                 self._number += 1
@@ -147,40 +152,3 @@ class Peers:
             self._seen_before, self._seen = self._seen, set()
         self._seen.add(name)
         return True
-
-
-class NoPeers:
-    """`ports.Network` of a node that is alone and stays so."""
-
-    def set_address(self, node: NodeId, address: str) -> None:
-        """Do nothing: a lone node has nobody to reach."""
-
-    def forget(self, node: NodeId) -> None:
-        """Do nothing: a lone node has nobody to forget."""
-
-    def send(self, node: NodeId, frame: bytes) -> None:
-        """The frame is lost."""
-
-    def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
-        """NetworkError 08006."""
-        return refused(NetworkError(f"node {node} cannot be reached: this node has no peers", "08006"))
-
-    def progress(self, node: NodeId) -> int:
-        """Always 0: no answer will arrive."""
-        return 0
-
-    def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Ignore the handler: no frame will arrive."""
-
-    def is_clear(self, node: NodeId) -> bool:
-        """No frame passes."""
-        return False
-
-    def on_broken(self, handler: Callable[[NodeId], None]) -> None:
-        """Ignore the handler: no connection can end."""
-
-    def on_lost(self, handler: Callable[[NodeId], None]) -> None:
-        """Ignore the handler: no connection can be lost."""
-
-    def serve(self, method: str, handler: CallHandler) -> None:
-        """Ignore the handler: no call will arrive."""

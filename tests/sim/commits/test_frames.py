@@ -122,6 +122,7 @@ async def calls_keep_coming(s: Stage) -> None:
     await handle(s).ask(Describe())
     began = now()
     with patch.object(network, "send", wraps=network.send) as send:
+        describe(s)
         for _ in range(10):
             describe(s)
             await asyncio.sleep(0)
