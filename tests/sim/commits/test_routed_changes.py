@@ -12,7 +12,7 @@ from shardforge.errors import DatabaseError
 from shardforge.server.pgwire import frontend
 from shardforge.server.pgwire.backend import message
 from shardforge.server.pgwire.extended import Extended
-from shardforge.shard.leader.messages import ChangeRow, LockRow
+from shardforge.shard.leader.messages import ChangeRow, LockRow, Renew
 from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.execute.fastpath import onerow
@@ -21,6 +21,7 @@ from shardforge.sql.session.routing.changes import RoutedChange
 from shardforge.sql.session.routing.guests import Guests, _Guest
 from shardforge.sql.session.routing.route import Standing
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.transaction import readiness
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, moment, play, read
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Held, SceneClient
@@ -163,6 +164,20 @@ async def the_session_goes_on_while_its_change_waits_at_its_own_node(s: Stage) -
     await s.expect(0, s.a)
 
 
+async def an_update_with_a_trigger_takes_a_lock_in_place_of_a_snapshot(s: Stage) -> None:
+    await s.other.run(
+        "CREATE FUNCTION same() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'",
+        "CREATE TRIGGER same BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION same()",
+    )
+    calls = calls_of(s)
+    await s.client.run("BEGIN", add(s.a2))
+    assert [call for call in calls if call is not Renew] == [LockRow]
+    await s.other.run("BEGIN", "CREATE TABLE child () INHERITS (t)", f"INSERT INTO child VALUES ({s.a})", add(s.a))
+    held, rows = s.hold(LockRow), asyncio.create_task(s.client.rows(f"{add(s.a)} RETURNING n"))
+    await commit_before_the_call(s, held, is_announced=False)
+    assert await rows == [(2,), (2,)]
+
+
 # ---- the outcome -------------------------------------------------------------------------------------
 
 
@@ -221,6 +236,12 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (the_row_moves_to_a_child_of_which_the_leader_has_not_heard, Guests._check_catalog, "catalog.is_marked() or ", ""),
     (a_key_becomes_free_as_the_right_to_insert_goes, Guests._check_catalog, "position < catalog.defined or ", ""),
     (the_session_goes_on_while_its_change_waits_at_its_own_node, RoutedChange.compute, "self._is_given_up", "False"),
+    (
+        an_update_with_a_trigger_takes_a_lock_in_place_of_a_snapshot,
+        readiness._lock_only_row,
+        " and session.is_current(prepared)",
+        "",
+    ),
     (a_cancel_comes_after_the_commit, RoutedChange._decision, "isinstance(self._answer, ChangeDeclined)", "True"),
     (a_table_is_locked_after_an_unknown_outcome, RoutedChange.finish, "call.undecided", "False"),
     (a_plan_is_always_declined, Standing.may_try, "return False", "pass"),

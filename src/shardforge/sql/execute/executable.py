@@ -37,6 +37,7 @@ from shardforge.sql.execute.dml.instead import InsertThroughTriggers
 from shardforge.sql.execute.dml.triggers import BEGUN
 from shardforge.sql.execute.fastpath.at_once import AtOnce, at_once
 from shardforge.sql.execute.fastpath.onerow import OneRow
+from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.instrument import Counters
 from shardforge.sql.execute.large import LargeQuery
 from shardforge.sql.execute.open_query import open_query
@@ -86,6 +87,13 @@ class Executable:
         simple = not one_key and not self._precautions.collects and not self.has_effects
         self._query = LargeQuery(plan.query, plan.root) if simple and plan.query is not None else None
         """The query, if the columnar copy may answer it."""
+
+    def only_key(self, context: ExecContext, params: Sequence[Any]) -> bytes | None:
+        """The key of `Change.only_row`, unless the statement may fail before it locks that."""
+        access = self._root.only_row if isinstance(self._root, Change) else None
+        if access is None or self.plan.failure is not None or self.plan.given is not None:
+            return None
+        return access.key((), Parameters(context, params))
 
     # ---- running ---------------------------------------------------------------------------------
 

@@ -467,7 +467,7 @@ class Session(SessionState):
         if stale is None:
             transaction.begin_statement()
         if prepared.locks or prepared.reads or prepared.needs or not self.is_current(prepared):
-            prepared = await readiness.made_ready(self, prepared, transaction)
+            prepared = await readiness.made_ready(self, prepared, transaction, params)
             executable = prepared.executable
             if executable is None:  # a rule was made meanwhile
                 return await dispatch.run(self, prepared, params)

@@ -225,6 +225,10 @@ class Update(TableOperator):
         )
 
         self.one_row = self._by_key(node) if tests == NO_TESTS else None
+        scan = self._source.by_key(self._returning)
+        is_first = tests == NO_TESTS and all(trigger.row for trigger in self.target.table.triggers)
+        if is_first and scan is not None and scan.filter is None and not self._may_wait:
+            self.only_row = scan.access
 
     def _by_key(self, node: nodes.Update) -> OneRow | None:
         scan, target = self._source.by_key(self._returning), self.target

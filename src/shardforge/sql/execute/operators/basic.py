@@ -18,6 +18,7 @@ from mypy_extensions import mypyc_attr
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
+from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Rationed, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import Function, layout_of
@@ -107,6 +108,8 @@ class Change(Operator):
         super().__init__(columns)
         self.one_row: OneRow | None = None
         """The way of a change of one row."""
+        self.only_row: AccessReader | None = None
+        """The key of an UPDATE that begins by locking one row, and reads no other itself."""
         self.acts = False
         """Whether rows are written one by one, as functions that are called for the next ones may look for them."""
 

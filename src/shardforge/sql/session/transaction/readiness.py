@@ -7,7 +7,8 @@ is planned again.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final
 
 from shardforge.errors import serialization_failure
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
@@ -17,19 +18,26 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import as_of, older_snapshot, read_only
 from shardforge.sql.session.transaction.table_locks import locked
-from shardforge.txn.coordinator import Isolation, Transaction
+from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
 DRAWS_MAX: Final = 4
 """If DDL overtakes so many snapshots of one statement, it runs at the last of them with the newer catalog."""
 
 
-async def made_ready(session: SessionState, prepared: Prepared, transaction: Transaction) -> Prepared:
-    """The statement as the transaction can run it now: its tables locked, and seen as its snapshot sees them."""
+async def made_ready(
+    session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any] | None = None
+) -> Prepared:
+    """The statement as the transaction can run it now: its tables locked, and seen as its snapshot sees them.
+
+    With its `params`, an UPDATE of one row in a cluster may do without a snapshot.
+    """
     catalog = session.instance.catalog
     prepared = await locked(session, prepared)
     if transaction.as_of:
         as_of.check_tables(catalog, prepared, await transaction.past_timestamp())
     elif not transaction.snapshot and session.stale is None and _needs_snapshot(prepared, transaction):
+        if params is not None and await _lock_only_row(session, prepared, transaction, params):
+            return prepared
         draws = 1
         while True:
             snapshot = await transaction.read_timestamp()
@@ -44,6 +52,19 @@ async def made_ready(session: SessionState, prepared: Prepared, transaction: Tra
     if 0 < transaction.snapshot < catalog.changed and not transaction.as_of:
         prepared = older_snapshot.adapted(session, prepared, transaction.snapshot)
     return prepared
+
+
+async def _lock_only_row(
+    session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any]
+) -> bool:
+    """Whether the plan suits its only row, which is locked now. The lock has brought the catalog up to that row."""
+    if prepared.executable is None or session.coordinator.is_alone or session.read_only or not transaction.sees_newest:
+        return False
+    key = prepared.executable.only_key(session.context(), params)
+    if key is None:
+        return False
+    [row] = await transaction.lock([key], LockStrength.NO_KEY_UPDATE, WaitPolicy.EXISTING)
+    return row.value is not None and session.is_current(prepared)
 
 
 def _needs_snapshot(prepared: Prepared, transaction: Transaction) -> bool:
