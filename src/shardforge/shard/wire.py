@@ -11,6 +11,7 @@ from shardforge.errors import NetworkError
 from shardforge.ids import ShardId
 from shardforge.raft.messages import Message
 from shardforge.shard.leader import messages as m
+from shardforge.shard.leader.watch_messages import Pull, Pulled
 
 T = TypeVar("T")
 C = TypeVar("C")
@@ -25,7 +26,7 @@ AnyCall: TypeAlias = (
     | m.LockRow | m.LockFree | m.LockNext | m.Unlock
     | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
     | m.ListMarked | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
-    | m.Stream | m.Unmark | m.Order | m.Pull
+    | m.Stream | m.Unmark | m.Order | Pull
     | m.Allocate | m.Reserve | m.Join | m.Renew | m.Leave
 )  # fmt: skip
 AnyAnswer: TypeAlias = (
@@ -33,7 +34,7 @@ AnyAnswer: TypeAlias = (
     | m.Found | m.Scanned | m.Salvaged | m.Intents | m.Versions | m.Changed | m.Landmarks | m.Pairs
     | m.Portion | m.Measured | m.ClosedAt | m.Description
     | m.Granted | m.Drawn | m.Prewritten | m.Decided | m.Marked | m.ChangeMade | m.ChangeDeclined | m.QueryRows
-    | m.Pulled | m.News
+    | Pulled | m.News
 )  # fmt: skip
 
 Envelope: TypeAlias = tuple[ShardId, int, int, bool, m.Call[m.Answer] | None]

@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.node.reports import AddressBook, NodeReport
 from shardforge.shard import previous, wire
-from shardforge.shard.leader import messages
+from shardforge.shard.leader import messages, watch_messages
 from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of
 
@@ -31,7 +31,11 @@ def test_a_method_says_whether_the_previous_release_lacks_it() -> None:
 
 
 def test_every_call_and_answer_stands_in_its_union() -> None:
-    kinds = {one for one in vars(messages).values() if hasattr(one, "__struct_config__") and isinstance(one, type)}
+    kinds = {
+        one
+        for one in (vars(messages) | vars(watch_messages)).values()
+        if hasattr(one, "__struct_config__") and isinstance(one, type)
+    }
     assert {one for one in kinds if one.__struct_config__.tag} == {*get_args(wire.AnyCall), *get_args(wire.AnyAnswer)}
 
 

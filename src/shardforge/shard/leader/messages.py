@@ -521,41 +521,6 @@ class Order(Call[Done], frozen=True, tag=21):
     """It keeps the late pieces of one attempt out of the files of the next."""
 
 
-# ---- watch ---------------------------------------------------------------------------------------
-
-
-class Pull(Call["Pulled"], frozen=True, tag=40):
-    """Asks for the hints that a subscriber does not have yet. It may be repeated, and may come late."""
-
-    node: NodeId
-    subscriber: int
-    spans: Sequence[Bounds]
-    """In order."""
-    infix: bytes
-    """Only keys that contain it count."""
-    hints_max: int
-    watch: int
-    taken: int
-    """The subscriber has so many hints of that watch."""
-    timestamp: Timestamp
-    marked_max: int | None
-    """None waits for the marks that may end up at or before the timestamp. Else so many of their keys are named."""
-
-
-class Pulled(Answer, frozen=True, tag=140):
-    """The next hints of a watch."""
-
-    watch: int
-    floor: Timestamp
-    """The watch may have missed commits up to here."""
-    hints: Sequence[tuple[Timestamp, bytes]]
-    more: bool
-    closed: Timestamp
-    """No further hint will be at or below it."""
-    marked: Sequence[bytes] | None
-    """None: they are too many."""
-
-
 # ---- the controller, which is the meta shard's leader --------------------------------------------
 
 

@@ -21,8 +21,8 @@ from shardforge.scheduler.yielding import free_later
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import Pull, Pulled
 from shardforge.shard.leader.service import Leaders
+from shardforge.shard.leader.watch_messages import Pull, Pulled
 
 PAGE_HINTS = 5000
 CHECK_SECONDS: Final = 10.0
