@@ -41,8 +41,8 @@ COMPILED: Final = {
         "backend connection conversation extended flow frontend output row_writer rows simple statement_timer"
     ),
     "shard": (
-        "application client consensus flushing lease log machine member pacing peers proposals reader replica replies "
-        "router turns weights"
+        "application client consensus flushing lease log log_writer machine member pacing passes peers proposals "
+        "reader replica replies router turns weights"
     ),
     "shard.leader": (
         "allocation commits endings garbage inbox leader local locking locks lone_changes marks reads receipts "

@@ -2,8 +2,10 @@
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TypeVar
+
+from shardforge.ports import Synced, sync_each
 
 T = TypeVar("T")
 
@@ -15,5 +17,5 @@ class Inline:
         await asyncio.sleep(0)
         return call()
 
-    async def datasync(self, descriptor: int) -> None:
-        await self.run(lambda: os.fdatasync(descriptor))
+    def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
+        sync_each(self, os.fdatasync, descriptors, done)

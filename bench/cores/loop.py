@@ -6,7 +6,7 @@ import asyncio
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass, replace
@@ -274,12 +274,20 @@ class Core(asyncio.AbstractEventLoop):
     async def run(self, call: Callable[[], T]) -> T:
         return await self.run_in_executor(None, call)
 
+    def sync_files(self, descriptors: Sequence[int], done: Callable[[dict[int, OSError]], None]) -> None:
+        self.call_at(self._end_of_syncs(len(descriptors)), done, {})
+
     def datasync(self, _descriptor: int) -> asyncio.Future[None]:
-        self._pay("sync")
-        self._owed += WORK["sync"]
+        """The port of the baseline."""
         done = self.create_future()
-        self.call_at(self.now + self._used() + self.world.timing.sync, _settle, done, None)
+        self.call_at(self._end_of_syncs(1), _settle, done, None)
         return done
+
+    def _end_of_syncs(self, files: int) -> float:
+        for _ in range(files):
+            self._pay("sync")
+        self._owed += files * WORK["sync"]
+        return self.now + self._used() + self.world.timing.sync
 
     def close(self) -> None:
         """Do nothing: there are no threads to end."""

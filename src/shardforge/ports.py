@@ -6,8 +6,9 @@ port; it takes time and randomness as arguments.
 
 from __future__ import annotations
 
-from asyncio import Future, get_running_loop
-from collections.abc import Awaitable, Callable
+from asyncio import Future, gather, get_running_loop
+from collections.abc import Awaitable, Callable, Sequence
+from errno import ECANCELED
 from typing import Protocol, TypeVar
 
 from shardforge.ids import NodeId
@@ -35,6 +36,10 @@ class Clock(Protocol):
         ...
 
 
+Synced = Callable[[dict[int, OSError]], None]
+"""Gets the errors of the syncs that have failed, by descriptor."""
+
+
 class Blocking(Protocol):
     """Runs calls that block (fdatasync, long scans, checkpoints) away from the event loop."""
 
@@ -42,9 +47,26 @@ class Blocking(Protocol):
         """The result of `call()`, made on a thread; raises what it raises."""
         ...
 
-    async def datasync(self, descriptor: int) -> None:
-        """Return when what was written to a file is on disk (fdatasync); raises OSError."""
+    def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
+        """Put what was written to one or more files on disk (fdatasync), side by side. The loop calls `done` then."""
         ...
+
+
+def sync_each(blocking: Blocking, sync: Callable[[int], None], descriptors: Sequence[int], done: Synced) -> None:
+    """`Blocking.sync_files` by one `run` for each file."""
+    errors: dict[int, OSError] = {}
+
+    async def one(descriptor: int) -> None:
+        try:
+            await blocking.run(lambda: sync(descriptor))
+        except OSError as error:
+            errors[descriptor] = error
+
+    def ended(syncs: Future[list[None]]) -> None:
+        given_up = {file: OSError(ECANCELED, "the sync was given up") for file in descriptors}
+        done(errors if syncs.exception() is None else given_up)
+
+    gather(*map(one, descriptors)).add_done_callback(ended)
 
 
 CallHandler = Callable[[NodeId, bytes], "bytes | Awaitable[bytes]"]

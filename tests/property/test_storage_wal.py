@@ -6,9 +6,8 @@ import random
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -18,8 +17,6 @@ from shardforge.storage.wal.format import HardState
 from shardforge.storage.wal.log import RaftLog
 
 SEGMENT_SIZE = 500
-
-T = TypeVar("T")
 
 
 class State(NamedTuple):
@@ -90,26 +87,18 @@ class CrashingFiles(OsFiles):
         super().remove(path)
 
 
-class Inline:
-    """`Blocking` without a thread, over files that may crash."""
-
-    def __init__(self, files: CrashingFiles) -> None:
-        self.files = files
-
-    async def run(self, call: Callable[[], T]) -> T:
-        return call()
-
-    async def datasync(self, descriptor: int) -> None:
-        self.files.sync(descriptor)
-
-
 def sync(log: RaftLog, files: CrashingFiles, aside: bool) -> None:
     """Make everything durable, the one way or the other."""
-    if aside:
-        with pytest.raises(StopIteration):
-            log.make_durable(Inline(files)).send(None)
-    else:
+    descriptor = log.try_write() if aside else None
+    if descriptor is None:
         log.sync()
+        return
+    try:
+        files.sync(descriptor)
+    except OSError as error:
+        log.synced(error)
+    else:
+        log.synced(None)
 
 
 Change = Callable[[State], State]

@@ -457,10 +457,10 @@ async def _aborted(_leader, _call):
 
 
 def acknowledged_before_it_is_durable(monkeypatch):
-    async def no_sync(self, ready, append):
-        self._reader.append(append.entries)
+    async def no_sync(_writer):
+        """Leave the entries in memory."""
 
-    monkeypatch.setattr(Replica, "_store", no_sync)
+    monkeypatch.setattr("shardforge.shard.log_writer.LogWriter.sync", no_sync)
 
 
 def commit_record_before_the_prepares(monkeypatch):

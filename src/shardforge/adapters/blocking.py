@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Sequence
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from shardforge.adapters.datasync import LoopDatasync
+from shardforge.ports import Synced, sync_each
 from shardforge.storage.files import FULL_SYNC, sync_data
 
 T = TypeVar("T")
@@ -49,16 +49,16 @@ class ThreadBlocking:
         self._jobs.put((loop, future, call))
         return await future
 
-    async def datasync(self, descriptor: int) -> None:
-        """Return when what was written to a file is on disk; raises OSError."""
+    def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
+        """Sync files side by side, and call `done` when all have ended."""
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
             # Where F_FULLFSYNC fails, libuv goes on with a weaker sync and hides the error.
             self._loop, self._loop_datasync = loop, LoopDatasync.of(loop) if FULL_SYNC is None else None
         if self._loop_datasync is None:
-            await self.run(partial(sync_data, descriptor))
+            sync_each(self, sync_data, descriptors, done)
         else:
-            await self._loop_datasync.begin(descriptor)
+            self._loop_datasync.begin(descriptors, done)
 
     def close(self) -> None:
         """Let accepted calls finish and end the threads."""

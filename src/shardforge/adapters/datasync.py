@@ -14,15 +14,28 @@ import asyncio
 import ctypes
 import errno
 import os
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, Final
+
+from shardforge.ports import Synced
 
 UV_FS: Final = 6
 """`uv_req_type` of requests on files."""
 
 
-_under_way: Final[dict[int, tuple[LoopDatasync, asyncio.Future[None], ctypes.Array[ctypes.c_char]]]] = {}
-"""By its address: whose a request is, who waits for it, and its memory. Here, because libuv uses the memory and calls
-back whether or not anybody still knows of the loop."""
+@dataclass(slots=True)
+class _HandOver:
+    """Syncs that were begun together."""
+
+    done: Synced
+    left: int
+    errors: dict[int, OSError]
+
+
+_under_way: Final[dict[int, tuple[LoopDatasync, _HandOver, int, _Request]]] = {}
+"""By its address: whose a request is, who waits for it, its file and its memory. Here, because libuv uses the memory
+and calls back whether or not anybody still knows of the loop."""
 
 
 class _Request(ctypes.Structure):
@@ -55,7 +68,7 @@ class LoopDatasync:
         library.uv_fs_req_cleanup.argtypes = [ctypes.c_void_p]
         library.uv_req_size.restype = ctypes.c_size_t
         self._size = library.uv_req_size(UV_FS)
-        self._spare: list[ctypes.Array[ctypes.c_char]] = []
+        self._spare: list[_Request] = []
         self._callback = ctypes.CFUNCTYPE(None, ctypes.c_void_p)(self._done)
 
     @classmethod
@@ -82,26 +95,23 @@ class LoopDatasync:
         known = request.type == UV_FS and request.loop == self._pointer
         return bool(known and answer == request.result == -errno.EBADF)
 
-    def begin(self, descriptor: int) -> asyncio.Future[None]:
-        """Done when the file's bytes are on disk; fails with OSError. Goes on when nobody waits for it any more."""
-        memory = self._spare.pop() if self._spare else ctypes.create_string_buffer(self._size)
-        address = ctypes.addressof(memory)
-        future: asyncio.Future[None] = self._loop.create_future()
-        _under_way[address] = self, future, memory
-        refused = self._library.uv_fs_fdatasync(self._pointer, address, descriptor, self._callback)
-        if refused:
-            del _under_way[address]
-            future.set_exception(OSError(-refused, os.strerror(-refused)))
-        return future
+    def begin(self, descriptors: Sequence[int], done: Synced) -> None:
+        """Sync files. Each has a request of its own, because one thread would sync them one after the other."""
+        syncs = _HandOver(done, len(descriptors), {})
+        for descriptor in descriptors:
+            request = self._spare.pop() if self._spare else _Request.from_buffer(bytearray(self._size))
+            address = ctypes.addressof(request)
+            _under_way[address] = self, syncs, descriptor, request
+            if refused := self._library.uv_fs_fdatasync(self._pointer, address, descriptor, self._callback):
+                request.result = refused
+                self._done(address)
 
     def _done(self, address: Any) -> None:
-        _, future, memory = _under_way.pop(address)
-        result = _Request.from_buffer(memory).result
+        _, syncs, descriptor, request = _under_way.pop(address)
+        if result := request.result:
+            syncs.errors[descriptor] = OSError(-result, os.strerror(-result))
         self._library.uv_fs_req_cleanup(address)
-        self._spare.append(memory)
-        if future.done():
-            return
-        if result:
-            future.set_exception(OSError(-result, os.strerror(-result)))
-        else:
-            future.set_result(None)
+        self._spare.append(request)
+        syncs.left -= 1
+        if not syncs.left and not self._loop.is_closed():
+            self._loop.call_soon(syncs.done, syncs.errors)

@@ -4,7 +4,7 @@ A `Replica` is one node's copy of a shard. A command takes this way:
 
     Replica.propose(command)             queued; a few iterations of the loop share one log entry
     RawNode.propose(entry)               the Raft core puts it into the log (`raft/`)
-    RaftLog.append, make_durable         on disk here, while the followers get it too
+    RaftLog.append, try_write            on disk here, while the followers get it too
     Application.apply(command)           once a majority has it: one batch for the engine, with the entry's number
     done(outcome)                        the proposer is told
 

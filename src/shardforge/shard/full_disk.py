@@ -22,6 +22,7 @@ from shardforge.shard.command import WITH_WRITES, Command, Fragment, Piece
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.log import ShardLog
 from shardforge.shard.space import NodeSpace
+from shardforge.storage.damage import DamageError
 from shardforge.storage.files import NoSpaceError, is_full, no_space
 from shardforge.storage.space import reserve_size
 
@@ -56,6 +57,13 @@ def writes_rows(command: Command) -> bool:
 def lacks_room(error: Exception) -> bool:
     """Whether a call failed only for want of space."""
     return isinstance(error, NoSpaceError) or (isinstance(error, OSError) and is_full(error))
+
+
+def is_damage(error: Exception) -> bool:
+    """Whether a write has met damage, and not a full disk. Any other error is raised, as it cannot be mended."""
+    if not isinstance(error, DamageError) and not lacks_room(error):
+        raise error
+    return isinstance(error, DamageError)
 
 
 class Room:

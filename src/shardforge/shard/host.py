@@ -21,6 +21,7 @@ from shardforge.shard.descriptor import ShardDescriptor, tiles
 from shardforge.shard.detours import Detours
 from shardforge.shard.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.machine import Opened
+from shardforge.shard.passes import Passes
 from shardforge.shard.peers import Peers
 from shardforge.shard.repair.reopen import Reopener
 from shardforge.shard.repair.salvage import read_everything
@@ -110,7 +111,8 @@ class Host:
         self.leases_asked = 0
         self._rest = Rest(AT_REST_NS)
         self._timing = options.timing
-        self.turns = Turns(clock)
+        passes = Passes(blocking)
+        self.turns = Turns(clock, passes.run)
         self._with = ReplicaContext(
             node,
             clock,
@@ -127,6 +129,7 @@ class Host:
             self._keeps_logs,
             self.disk,
             CacheMemory(options.cache_bytes),
+            passes,
             self.turns,
         )
         network.on_lost(self._on_lost)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Protocol
 
-from shardforge.ports import Blocking
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.wal.format import HardState
@@ -19,7 +18,7 @@ Entry = tuple[int, int, bytes]
 
 
 class ShardLog(Protocol):
-    """Changes cost no I/O until `make_durable`, or `sync` on a thread; the others may be called meanwhile."""
+    """Changes cost no I/O until `try_write`, or `sync` on a thread; the others may be called meanwhile."""
 
     damage: DamageError | None
     """The first damage that a reader met."""
@@ -77,12 +76,16 @@ class ShardLog(Protocol):
         """Remember what the voter must not forget."""
         ...
 
-    async def make_durable(self, blocking: Blocking) -> None:
-        """Make every change made before the call durable. One call at a time, and none beside `truncate_prefix`."""
+    def try_write(self) -> int | None:
+        """Write the changes if that is quick; the file that is to be synced then. None: `sync` has to do it."""
+        ...
+
+    def synced(self, error: OSError | None) -> None:
+        """Take the result of that file's sync. Raises StorageError."""
         ...
 
     def sync(self) -> int:
-        """Make the log durable, for callers that may block."""
+        """Make every change so far durable. Blocks. One write at a time, and none beside `truncate_prefix`."""
         ...
 
     def begin_segment(self) -> None:
@@ -184,9 +187,13 @@ class MemoryLog:
         """Remember what the voter must not forget."""
         self._hard = HardState(term, vote, commit)
 
-    async def make_durable(self, blocking: Blocking) -> None:
-        """Make everything so far survive a crash, when the disk has had its time."""
-        await blocking.run(self.sync)
+    def try_write(self) -> int | None:
+        """Leave it to `sync`, for which a simulated disk takes its time."""
+        return None
+
+    def synced(self, error: OSError | None) -> None:
+        """Nobody calls this."""
+        raise AssertionError("memory has no file to sync")
 
     def sync(self) -> int:
         """Make everything so far survive a crash."""

@@ -180,17 +180,22 @@ class StateMachine:
         self._written(application, index)
         return outcomes
 
-    def _carry_out_run(self, entries: Sequence[Entry], run: Sequence[Sequence[Command]]) -> Application:
-        """Apply entries of ordinary commands in one batch."""
-        application = self._application(entries[0].term)
-        for entry, commands in zip(entries, run, strict=True):
-            application.begin_entry(entry.term)
-            for command in commands:
-                application.apply(command)
+    def _try_carry_out(
+        self, application: Application, entries: Sequence[Entry], run: list[Sequence[Command]]
+    ) -> list[Outcome] | None:
+        """Apply entries of ordinary commands in one batch. None: that is too large, and nothing has changed."""
+        assert entries[0].index == self.applied + 1, "entries are applied in order, each once"
+        outcomes: list[Outcome] = []
+        for place, commands in enumerate(run):
+            application.begin_entry(entries[place].term)
+            outcomes += [application.apply(command) for command in commands]
         last = entries[-1].index
-        self.engine.write(application.finish(last))
+        writes = application.finish(last)
+        if _is_large(writes):
+            return None
+        self.engine.write(writes)
         self._written(application, last)
-        return application
+        return outcomes
 
     def _compute(self, application: Application, index: int, commands: Iterable[Command]) -> list[Outcome]:
         assert index == self.applied + 1, "entries are applied in order, each once"
@@ -226,9 +231,8 @@ class StateMachine:
             self.gaps.clear()
         if application.versions:
             self.gaps.wrote(application.versions)
-        wrote = self.cache.wrote
-        for version in application.versions:
-            wrote(*version)
+        for key, timestamp, value in application.versions:
+            self.cache.wrote(key, timestamp, value)
         for key, target in application.assembled:
             self.cache.forget((key,))
             self.engine.end_ahead(target)
@@ -246,9 +250,9 @@ class StateMachine:
         self._moments.setdefault(index, []).append(seen)
         return True
 
-    def is_awaited(self, first: int, last: int) -> bool:
-        """Whether somebody is to be called behind one of the entries from `first` to `last`."""
-        return bool(self._moments) and any(index in self._moments for index in range(first, last + 1))
+    def is_awaited(self, index: int) -> bool:
+        """Whether somebody is to be called behind an entry."""
+        return index in self._moments
 
     # ---- the state as a whole --------------------------------------------------------------------
 

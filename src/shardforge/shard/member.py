@@ -226,6 +226,14 @@ class GroupMember(StateMachine, ABC):
         self._node.at(self._now_us()).transfer_leader(to)
         self._wake_pump()
 
+    def resign(self) -> None:
+        """Let the voter with most of the log lead, if this one does."""
+        followers = self.followers()
+        voters = [node for node in self.members.voters if node != self._with.node]
+        if self.is_leader and voters:
+            self._node.at(self._now_us()).transfer_leader(max(voters, key=lambda node: followers.get(NodeId(node), 0)))
+            self._send_now()
+
     def _apply_members(self, application: Application, entry: Entry) -> None:
         members = self._node.apply_conf_change(entry)
         self._reader.members = members

@@ -5,10 +5,10 @@ Invariant: `done` of each proposal is called exactly once.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
 
-from shardforge.shard.command import Command, Outcome, Split
+from shardforge.raft.messages import Entry, EntryKind
+from shardforge.shard.command import Command, Outcome, Split, decode
 from shardforge.shard.weights import COMMAND_BYTES_MAX, weight
 
 Done = Callable[[Outcome], None]
@@ -16,20 +16,22 @@ Done = Callable[[Outcome], None]
 ENTRY_BYTES_MAX = 2 * COMMAND_BYTES_MAX
 
 
-class Proposal(NamedTuple):
+class Proposal:
     """A command, and who is told what became of it."""
 
-    command: Command
-    done: Done
-    stored: Callable[[], None] | None = None
-    """Called when the entry is durable in the leader's own log, before a majority has it; may never be called."""
+    def __init__(self, command: Command, done: Done, stored: Callable[[], None] | None = None) -> None:
+        self.command = command
+        self.done = done
+        self.stored = stored
+        """Called when the entry is durable in the leader's own log, before a majority has it; may never be called."""
 
 
-class Proposed(NamedTuple):
+class Proposed:
     """The proposals of one entry of the log, and the term in which it was appended."""
 
-    term: int
-    proposals: list[Proposal]
+    def __init__(self, term: int, proposals: list[Proposal]) -> None:
+        self.term = term
+        self.proposals = proposals
 
 
 class Proposals:
@@ -110,9 +112,20 @@ class Proposals:
         """The proposals whose entry was to be at an index."""
         return self._logged.get(index)
 
-    def applied(self, index: int) -> bool:
-        """Note that the entry at an index is applied. Return whether its proposer is still to be told."""
-        return self._logged.pop(index, None) is not None
+    def commands_of(self, entry: Entry) -> list[Command]:
+        """The commands of an entry. Those that were proposed here need not be decoded."""
+        proposed = self._logged.get(entry.index)
+        if proposed is not None and proposed.term == entry.term:
+            return [proposal.command for proposal in proposed.proposals]
+        return decode(entry.data) if entry.data and entry.kind is EntryKind.NORMAL else []
+
+    def applied(self, index: int, term: int, outcomes: Sequence[Outcome]) -> None:
+        """Tell those whose entry was to be at an index that an entry is applied there."""
+        proposed = self._logged.pop(index, None)
+        if proposed is not None:
+            for position, proposal in enumerate(proposed.proposals):
+                # Where another term's entry took the index, ours is absent, and will stay so.
+                proposal.done(outcomes[position] if proposed.term == term else Outcome.REFUSED)
 
     def lose(self, *, queued: bool) -> None:
         """Give up the logged proposals, whose outcomes nobody here will learn; with `queued`, the queued ones too."""

@@ -7,6 +7,9 @@ engine batch with the applied index in it; only then is a proposer told.
 
     propose -> [queue] -> entry -> log append + send -> fdatasync -> quorum -> apply -> done(outcome)
 
+The pump takes the steps of an ordinary entry in the node's passes (`passes`). A step that waits for a thread, for room
+or for a repair gets a task, and the pump stands still until that has ended.
+
 Invariants: `done` of a proposal is called exactly once, with APPLIED never before a quorum has it durable in its logs
 (`stored` says only that this leader has); nothing is served before an entry of the leader's own term is applied (rule
 R6). After a failed write nothing is retried: the replica stops, and what was under way has an unknown outcome, as it
@@ -16,6 +19,7 @@ has when leadership is lost.
 from __future__ import annotations
 
 import asyncio
+import enum
 import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
@@ -24,27 +28,17 @@ from functools import partial
 from msgspec.structs import replace
 
 from shardforge.errors import ConsensusError, DatabaseError
-from shardforge.ids import NodeId
-from shardforge.raft.messages import Entry, EntryKind, Message
+from shardforge.raft.messages import Entry, EntryKind, Message, Snapshot
 from shardforge.raft.ready import Ready
-from shardforge.scheduler.waiting import finished, settle
-from shardforge.scheduler.yielding import yield_now
+from shardforge.scheduler.waiting import settle
 from shardforge.shard.application import Application
-from shardforge.shard.command import (
-    Collect,
-    Command,
-    Outcome,
-    applied_of,
-    decode,
-    encode,
-    is_split,
-    may_ingest,
-)
+from shardforge.shard.command import Collect, Command, Outcome, applied_of, encode, is_split, may_ingest
 from shardforge.shard.compaction import Compactor
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.files import ShardFiles, fork
 from shardforge.shard.flushing import Flusher
-from shardforge.shard.full_disk import lacks_room, stores_values
+from shardforge.shard.full_disk import is_damage, stores_values
+from shardforge.shard.log_writer import LogWriter
 from shardforge.shard.machine import STEP_BYTES, Opened
 from shardforge.shard.member import GroupMember
 from shardforge.shard.past_outcomes import outcomes_of
@@ -63,8 +57,14 @@ DEFER_SECONDS = 0.05
 RUN_BYTES = 32 * 1024
 """A follower applies small entries of so many bytes in all at once."""
 TURN_BYTES = 4 * 1024
-"""The pump yields after entries of this many bytes. They may name 250 intents, each of which is read and written."""
+"""The pump yields after an entry of this many bytes. It may name 250 intents, each of which is read and written."""
 FOREVER_US = 1 << 62
+
+
+class _Pump(enum.Enum):
+    OFF = "it has not started, or has halted for good"
+    FREE = "it takes its next step in the next pass"
+    WAITING = "a sync or a task is under way"
 
 
 class Replica(GroupMember):
@@ -76,11 +76,16 @@ class Replica(GroupMember):
         """The Raft term in which this replica serves as leader; 0 while it must not."""
         self._proposals = Proposals()
         self._defer_timer: asyncio.TimerHandle | None = None
-        self._wake: asyncio.Future[None] | None = None
-        self._pump: asyncio.Task[None] | None = None
-        self._has_turn = self._closing = self._check_due = False
+        self._pump = _Pump.OFF
+        self._halted = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._storing: Message | None = None
+        self._applying: Message | None = None
+        """The two halves of Raft's last ready, until each is reported as done."""
+        self._writer = LogWriter(self._log, self._reader, self.room, context)
+        self._has_turn = self._closing = self._check_due = self._chores_due = False
         self._end: asyncio.Task[None] | None = None
-        self._flushing = Flusher(self, self._log, context, lambda: not self.alone, self._wake_pump, self.fail)
+        self._flushing = Flusher(self, self._log, context, lambda: not self.alone, self.wake, self.fail)
         self.compactions = Compactor(self, context, self._flushing.failed, self._check_engine_soon)
         self.repair = Repair(self, self._log, self._reader, context, self._repaired)
 
@@ -126,17 +131,17 @@ class Replica(GroupMember):
         self._wake_pump()
 
     def _wake_pump(self) -> None:
-        wake = self._wake
-        if wake is not None and not wake.done():
-            wake.set_result(None)
+        if self._pump is _Pump.FREE:
+            self._with.passes.wake(self)
 
     def wake(self) -> None:
         """Wake the pump, which has something to do between two entries."""
+        self._chores_due = True
         self._wake_pump()
 
     def _check_engine_soon(self) -> None:
         self._check_due = True
-        self._wake_pump()
+        self.wake()
 
     def _changed(self) -> None:
         self._with.on_change(self)
@@ -148,14 +153,15 @@ class Replica(GroupMember):
 
         `inherits_us`: it leads its first term, of a shard that came out of a split committed no sooner than then.
         """
-        assert self._pump is None, "two pumps would apply entries side by side"
+        assert self._pump is _Pump.OFF, "two pumps would apply entries side by side"
         self._node.at(self._now_us())
         if inherits_us is not None:
             self._node.inherit(inherits_us)
             self.led_term = self.term  # what it has is all that there is (rule R6)
         elif self.alone:
             self._node.campaign()
-        self._pump = asyncio.create_task(self._run(), name=f"shard-{self.id}")
+        self._pump = _Pump.FREE
+        self._wake_pump()
 
     async def drain(self) -> None:
         """Return when everything proposed so far, deferred commands included, is applied, refused or lost."""
@@ -173,7 +179,8 @@ class Replica(GroupMember):
         self._wake_pump()
         await self._staging.close()
         await self.repair.close()
-        await finished([self._pump])
+        if self._pump is not _Pump.OFF:
+            await self._halted.wait()
         await self.compactions.stop()
         await self._flushing.settled()
         self._stop(ConsensusError(f"shard {self.id} is closed"))
@@ -183,7 +190,8 @@ class Replica(GroupMember):
         """Stop at once, as a crash would; nothing is closed. For tests and simulation."""
         self._staging.kill()
         self.repair.kill()
-        for task in (self._pump, self._end):
+        self._halt()
+        for task in (self._task, self._end):
             if task is not None:
                 task.cancel()
         self._flushing.kill()
@@ -192,90 +200,93 @@ class Replica(GroupMember):
 
     # ---- the pump --------------------------------------------------------------------------------
 
-    async def _run(self) -> None:
+    def pump(self) -> None:
+        """Take steps until one has to wait, or none is left. Only a pass calls this."""
         try:
-            while not self._closing or self._proposals.queued:
-                await self._turn()
-                if self._has_turn or self._closing or self._node.has_ready() or self.repair.ready:
-                    continue
-                self._wake = asyncio.get_running_loop().create_future()
-                await self._wake
-                self._wake = None
+            while self._pump is _Pump.FREE and self._step():
+                pass
         except Exception as error:  # noqa: BLE001 - whatever it is, the replica must not go on
             self.fail(error)
 
-    async def _turn(self) -> None:
-        """One group commit: what is queued becomes durable, then what is committed is applied."""
-        if self._proposals.queued and (self._has_turn or self._closing):
-            proposals, size = self._proposals.next()
-            if not self.room.is_ample(self._log, size) and await self._refused_for_room(proposals, size):
-                await asyncio.sleep(0)
-            elif size > STEP_BYTES:
-                data = encode([proposal.command for proposal in proposals])
-                await asyncio.sleep(0)
-                self._propose(proposals, data)
-                await asyncio.sleep(0)
-            elif proposals:
-                self._propose(proposals, encode([proposal.command for proposal in proposals]))
-        self._has_turn = self._has_turn and bool(self._proposals.queued)
-        node = self._node
-        while node.has_ready():
-            ready = node.ready()
-            if ready.messages:
-                self._send(ready.messages)
-            if ready.soft_state is not None:
-                self._role_changed()
-            append = ready.storage_append
-            if append is not None:
-                await self._store(ready, append)
-                if node.is_leader:
-                    for entry in append.entries:
-                        self._proposals.stored(entry.index, node.term)
-                responses = node.at(self._now_us()).stored(append)
-                if responses:
-                    self._send(responses)
-            apply = ready.storage_apply
-            if apply is not None:
-                entries, start, unbroken = apply.entries, 0, 0
-                while start < len(entries):
-                    run = self._ordinary_entries(entries, start) if start + 1 < len(entries) else ()
-                    count = len(run) or 1
-                    last = entries[start + count - 1]
-                    if count > 1:
-                        await self._written_by(partial(self._take_run, entries[start : start + count], run))
-                    else:
-                        await self._written_by(partial(self._take, last))
-                    start += count
-                    if last.term != self.led_term and node.is_leader:
-                        self._begin_serving()
-                    unbroken += len(last.data)
-                    if unbroken > TURN_BYTES or count > 1:
-                        unbroken = 0
-                        await yield_now()
-                node.applied(apply)
-                self._tell_soon()
+    def _step(self) -> bool:
+        """Take the most urgent step; whether another may follow in this pass."""
+        if self.failure is not None:
+            self._halt()
+        elif self._storing is not None:
+            self._stored(self._storing)
+        elif self._applying is not None:
+            return self._apply_next(self._applying)
+        elif self._node.has_ready():
+            self._take_ready()
+        elif self._chores_due or self._record_due:
+            self._wait_for(self._do_chores)
+        elif self._has_turn and self._proposals.queued:
+            self._make_entry()
+        elif self._closing and not self._proposals.queued:
+            self._halt()
+        else:
+            self._has_turn = False
+            return False
+        return True
+
+    def _halt(self) -> None:
+        self._pump = _Pump.OFF
+        self._halted.set()
+
+    def _wait_for(self, step: Callable[[], Awaitable[None]]) -> None:
+        self._pump = _Pump.WAITING
+        self._task = asyncio.create_task(self._run(step), name=f"shard-{self.id}")
+
+    async def _run(self, step: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await step()
+        except asyncio.CancelledError:
+            self._halt()  # the step is half done
+            raise
+        except Exception as error:  # noqa: BLE001 - as in `pump`
+            self.fail(error)
+        finally:
+            if self._pump is _Pump.WAITING:
+                self._pump = _Pump.FREE
+                self._wake_pump()
+
+    async def _do_chores(self) -> None:
+        self._chores_due = False
         if self.repair.due:
             await self.repair.work()
         if self._check_due:
             self._check_due = False
-            await self._written_by(partial(self._wait_for_engine, 0))
-        self._flushing.begin_if_due()
+            await self.repair.write(partial(self._wait_for_engine, 0))
         if not self.repair.needs_log and (cut_to := self._flushing.take_cut()):
             await self.room.found_for(lambda: self._blocking.run(lambda: self._log.truncate_prefix(cut_to)))
         if self._record_due:
-            await self._written_by(lambda: self._blocking.run(self._record_members))
+            await self.repair.write(lambda: self._blocking.run(self._record_members))
             self._record_due = False
 
-    async def _refused_for_room(self, proposals: list[Proposal], size: int) -> bool:
-        """Take room for the next entry, and refuse what finds none; whether anything was refused."""
+    # ---- making entries durable ------------------------------------------------------------------
+
+    def _make_entry(self) -> None:
+        """The turn lasts until nothing is queued, so what does not fit into this entry follows it at once."""
+        proposals, size = self._proposals.next()
+        if size > STEP_BYTES or not self.room.is_ample(self._log, size):
+            self._wait_for(partial(self._make_entry_in_steps, proposals, size))
+        else:
+            self._propose(proposals, encode([proposal.command for proposal in proposals]))
+
+    async def _make_entry_in_steps(self, proposals: list[Proposal], size: int) -> None:
+        """Take room for the entry, and refuse what finds none."""
         grows = any(stores_values(proposal.command) for proposal in proposals)
         refuses = await self.room.admit(self._log, size, alone=self.alone, grows=grows)
-        return refuses is not None and self._proposals.refuse(refuses)
+        if refuses is None or not self._proposals.refuse(refuses):
+            data = encode([proposal.command for proposal in proposals])
+            await asyncio.sleep(0)
+            self._propose(proposals, data)
 
     def _propose(self, proposals: list[Proposal], data: bytes) -> None:
         """Let proposals be an entry."""
         if not self._proposals.take(proposals):
             return  # lost, meanwhile
+        self._has_turn = bool(self._proposals.queued)
         node = self._node.at(self._now_us())
         index = node.propose(data)
         if index:
@@ -285,76 +296,81 @@ class Replica(GroupMember):
         for proposal in (*proposals, *self._proposals.take_all()):
             proposal.done(Outcome.REFUSED)
 
-    async def _store(self, ready: Ready, append: Message) -> None:
-        """Make entries, term and vote durable. A commit index alone need not be written at all.
+    def _take_ready(self) -> None:
+        """Send, and begin to store. A commit index alone need not be written at all.
 
-        Without them, what the answers rest on is durable already: this is never begun before the last one ended.
+        Where nothing is written, what the answers rest on is durable already: the last ready is done.
         """
-        if append.snapshot is not None:
-            await self.compactions.stop()
-            await self._flushing.settled()
-            await self.repair.give_way(partial(self._install, append.snapshot))
-            self._flushing.installed()
-        elif not ready.must_sync:
-            return
-        if ready.hard_state is not None:
-            hard = ready.hard_state
-            self._log.set_hard_state(hard.term, hard.vote, hard.commit)
-        size = self._reader.append(append.entries)
-        if size > self._log.room:  # a follower's entries; its node has to notice in time that the disk fills up
-            await self.room.take(self._log, size)
-        counters = self._with.counters
-        counters.appends += 1
-        counters.entries += len(append.entries)
-        counters.bytes += size
-        self._flushing.logged(size)
-        began = self._clock.monotonic_ns()
-        await self.room.found_for(partial(self._log.make_durable, self._blocking))
-        counters.syncs += 1
-        counters.sync_ns += self._clock.monotonic_ns() - began
+        ready = self._node.ready()
+        self._storing, self._applying = ready.storage_append, ready.storage_apply
+        if ready.messages:
+            self._send(ready.messages)
+        if ready.soft_state is not None:
+            self._role_changed()
+        if self._log.damage is not None:
+            self._chores_due = True  # its repair waits until entries are applied and acknowledged
+        if ready.snapshot is not None:
+            self._wait_for(partial(self._store_snapshot, ready, ready.snapshot))
+        elif ready.must_sync:
+            self._flushing.logged(self._writer.append(ready))
+            descriptor = self._writer.try_write()
+            if descriptor is None:
+                self._wait_for(self._writer.sync)
+            else:
+                self._pump = _Pump.WAITING
+                self._with.passes.sync(self, descriptor)
+
+    async def _store_snapshot(self, ready: Ready, snapshot: Snapshot) -> None:
+        await self.compactions.stop()
+        await self._flushing.settled()
+        await self.repair.give_way(partial(self._install, snapshot))
+        self._flushing.installed()
+        self._flushing.logged(self._writer.append(ready))
+        await self._writer.sync()
+
+    def synced(self, error: OSError | None) -> None:
+        """The sync that a pass has handed over has ended."""
+        if self._pump is _Pump.WAITING:  # else it was killed, and its files may be another's
+            self._pump, self._writer.error = _Pump.FREE, error
+
+    def _stored(self, append: Message) -> None:
+        self._writer.finish()
+        node, self._storing = self._node, None
+        if node.is_leader:
+            for entry in append.entries:
+                self._proposals.stored(entry.index, node.term)
+        responses = node.at(self._now_us()).stored(append)
+        if responses:
+            self._send(responses)
 
     # ---- applying --------------------------------------------------------------------------------
 
-    async def _written_by(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Do work that writes to the engine; begin it again when there is room, or with an engine that is whole."""
-        damaged = full = False
+    def _apply_next(self, apply: Message) -> bool:
+        """Apply the next committed entries, or report that all are applied; whether the pass may go on."""
+        if self.state.term != self.led_term and self._node.is_leader:
+            self._begin_serving()
+        start = self.applied + 1 - apply.entries[0].index
+        if start >= len(apply.entries):
+            self._applying = None
+            self._node.applied(apply)
+            self._tell_soon()
+            self._flushing.begin_if_due()
+            return True
+        run = self._ordinary_entries(apply.entries, start)
+        end = start + (len(run) or 1)
+        entries = apply.entries[start:end]
         try:
-            await work()
-        except DamageError:
-            damaged = True
-        except (NoSpaceError, OSError) as error:
-            full = lacks_room(error)
-            if not full:
-                raise
-        if full:
-            await self.room.found_for(partial(self.repair.resume, work))
-        if damaged:
-            try:
-                await self.repair.renew_engine()
-                await work()
-                damaged = False
-            except DamageError:
-                damaged = True
-        if damaged:  # what it reads is damaged too
-            await self.repair.leap()
-            await work()
-
-    async def _take(self, entry: Entry) -> None:
-        """Apply a committed entry when the engine takes it."""
-        if entry.index <= self.applied:
-            return  # the engine was replaced by one that has it
-        if self.engine.write_rate() != math.inf:
-            pieces = piece_bytes(decode(entry.data)) if entry.data and entry.kind is EntryKind.NORMAL else 0
-            await self._wait_for_engine(max(0, len(entry.data) - pieces))  # a load is slowed down where it is sent
-        if may_ingest(entry.data):
-            await self._link_files(entry.term, decode(entry.data))
-        if is_split(entry.data):
-            await self._divide(entry)
-        else:
-            await self._apply_in_steps(entry)
+            if not run or not self._try_apply(entries, run):
+                self._wait_for(partial(self.repair.write, partial(self._take, entries)))
+        except (DamageError, NoSpaceError, OSError) as error:
+            self._wait_for(partial(self.repair.write_again, partial(self._take, entries), is_damage(error)))
+        if end == len(apply.entries) and len(entries[-1].data) <= TURN_BYTES:
+            return True
+        self._wake_pump()
+        return False
 
     def _ordinary_entries(self, entries: Sequence[Entry], start: int) -> list[Sequence[Command]]:
-        """The commands of the entries from `start` on, as far as these are small, ordinary, and another node's."""
+        """The commands of the small, ordinary entries from `start` on. An entry that was proposed here stands alone."""
         run: list[Sequence[Command]] = []
         if self.engine.has_large_values:  # a Resolve may take long to read its intent
             return run
@@ -362,29 +378,44 @@ class Replica(GroupMember):
         for place in range(start, len(entries)):
             entry = entries[place]
             size += len(entry.data)
-            if size > RUN_BYTES or not entry.data or entry.kind is not EntryKind.NORMAL:
+            own = self._proposals.at(entry.index) is not None
+            if size > RUN_BYTES or entry.kind is not EntryKind.NORMAL or (own and run):
                 break
-            if self._proposals.at(entry.index) is not None:
-                break
-            commands = decode(entry.data)
+            commands = self._proposals.commands_of(entry)
             if not are_ordinary(commands):
                 break
             run.append(commands)
-            if self.is_awaited(entry.index, entry.index):
+            if own or self.is_awaited(entry.index):
                 break
         return run
 
-    async def _take_run(self, entries: Sequence[Entry], run: Sequence[Sequence[Command]]) -> None:
-        """Apply such entries when the engine takes them."""
+    def _try_apply(self, entries: Sequence[Entry], run: list[Sequence[Command]]) -> bool:
+        """Apply such entries in one batch, unless that would keep the event loop."""
         if self.engine.write_rate() != math.inf:
-            await self._wait_for_engine(sum([len(entry.data) for entry in entries]))
-        first, last = entries[0].index, entries[-1].index
-        # Meanwhile the engine may have been replaced by one that has some of them, or somebody may have asked for one.
-        if first != self.applied + 1 or self.is_awaited(first, last - 1):
-            for entry in entries:
-                await self._take(entry)
-            return
-        self._applied(self._carry_out_run(entries, run), (), None, first=first)
+            return False
+        application = self._application(entries[0].term)
+        outcomes = self._try_carry_out(application, entries, run)
+        if outcomes is not None:
+            self._applied(application, outcomes, first=entries[0].index)
+        return outcomes is not None
+
+    async def _take(self, entries: Sequence[Entry]) -> None:
+        """Apply committed entries one by one, when the engine takes them."""
+        for entry in entries:
+            if entry.index <= self.applied:
+                continue  # the engine was replaced by one that has it
+            commands = self._proposals.commands_of(entry)
+            # A load is slowed down where it is sent.
+            await self._wait_for_engine(max(0, len(entry.data) - piece_bytes(commands)))
+            if may_ingest(entry.data):
+                await self._link_files(entry.term, commands)
+            if is_split(entry.data):
+                await self._divide(entry)
+                continue
+            application = self._application(entry.term)
+            if entry.kind is EntryKind.CONF_CHANGE:
+                self._apply_members(application, entry)
+            self._applied(application, await self._carry_out_in_steps(application, entry.index, commands))
 
     async def _divide(self, entry: Entry) -> None:
         """Apply a Split: the child's files are whole before the parent lets go of anything."""
@@ -403,43 +434,15 @@ class Replica(GroupMember):
         self.tell_commits()  # the child has no majority before others have it
 
     def _apply(self, entry: Entry, found: Division | None = None) -> None:
-        application, commands, proposed = self._begun(entry)
+        application = self._application(entry.term)
         if found is not None:
             application.divided, application.cleared = found.batch, found.cleared
-        outcomes = self._carry_out(application, entry.index, commands)
-        self._applied(application, outcomes, proposed, divided=found is not None)
+        self._applied(application, self._carry_out(application, entry.index, self._proposals.commands_of(entry)))
 
-    async def _apply_in_steps(self, entry: Entry) -> None:
-        application, commands, proposed = self._begun(entry)
-        outcomes = await self._carry_out_in_steps(application, entry.index, commands)
-        self._applied(application, outcomes, proposed)
-
-    def _begun(self, entry: Entry) -> tuple[Application, Sequence[Command], Proposed | None]:
-        """The entry's `Application`, its commands, and what was proposed here at its place."""
-        index, term, data = entry.index, entry.term, entry.data
-        proposed = self._proposals.at(index)
-        application = self._application(term)
-        commands: Sequence[Command] = ()
-        if proposed is not None and proposed.term == term:
-            commands = [proposal.command for proposal in proposed.proposals]
-        elif entry.kind is EntryKind.CONF_CHANGE:
-            self._apply_members(application, entry)
-        elif data:
-            commands = decode(data)
-        return application, commands, proposed
-
-    def _applied(
-        self,
-        application: Application,
-        outcomes: Sequence[Outcome],
-        proposed: Proposed | None,
-        *,
-        divided: bool = False,
-        first: int = 0,
-    ) -> None:
+    def _applied(self, application: Application, outcomes: Sequence[Outcome], *, first: int = 0) -> None:
         """`first`: the index of the first entry, where several were applied together."""
         self._reader.applied(self.state, first)
-        if application.cleared and not divided:
+        if application.cleared and application.divided is None:
             self.compactions.want(application.cleared)  # a shard that is small by now is to be known as small
         if application.promised < 0:  # resolved intents fill the memtable as logged values do
             self._flushing.logged(-application.promised)
@@ -448,11 +451,7 @@ class Replica(GroupMember):
         if application.merged:
             self._record_due = True
             self._with.on_merge(self)
-        if proposed is not None and self._proposals.applied(self.applied):
-            ours = proposed.term == self.state.term
-            for position, proposal in enumerate(proposed.proposals):
-                # Another term's entry took the index: ours is absent, and will stay so.
-                proposal.done(outcomes[position] if ours else Outcome.REFUSED)
+        self._proposals.applied(self.applied, self.state.term, outcomes)
 
     def skip(self, entries: Sequence[Entry]) -> None:
         """The engine is another one, which has these entries: tell their proposers what became of them."""
@@ -461,13 +460,11 @@ class Replica(GroupMember):
         self.gaps.clear()
         self._read_horizons()
         for entry in entries:
-            proposed = self._proposals.at(entry.index)
             self.state = replace(reached, index=entry.index, term=entry.term)
             self._reader.applied(self.state)
-            if proposed is not None and self._proposals.applied(entry.index):
+            if self._proposals.at(entry.index) is not None:
                 outcomes = outcomes_of(self.engine, reached, self.descriptor, entry)
-                for proposal, outcome in zip(proposed.proposals, outcomes, strict=False):
-                    proposal.done(outcome if proposed.term == entry.term else Outcome.REFUSED)
+                self._proposals.applied(entry.index, entry.term, outcomes)
 
     # ---- leading ---------------------------------------------------------------------------------
 
@@ -529,15 +526,8 @@ class Replica(GroupMember):
         if self.failure is None and isinstance(error, DatabaseError | OSError):
             self.resign()
         self._stop(error)
+        self._wake_pump()
         self._with.on_failure(self, error)
-
-    def resign(self) -> None:
-        """Let the voter with most of the log lead, if this one does."""
-        followers = self.followers()
-        voters = [node for node in self.members.voters if node != self._with.node]
-        if self.is_leader and voters:
-            self._node.at(self._now_us()).transfer_leader(max(voters, key=lambda node: followers.get(NodeId(node), 0)))
-            self._send_now()
 
     def _stop(self, error: Exception) -> None:
         if self.failure is not None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.consensus import Timing
+from shardforge.shard.passes import Passes
 from shardforge.shard.peers import Peers
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.snapshot.transfer import PIECE_BYTES
@@ -78,4 +79,5 @@ class ReplicaContext(NamedTuple):
     disk: NodeSpace
     cache_memory: CacheMemory
     """The memory that the replicas' caches share."""
+    passes: Passes
     turns: Turns

@@ -25,11 +25,12 @@ PATIENCE_NS: Final = 2_000_000
 class Turns:
     """The turns of one node."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, make_entries: Callable[[], None]) -> None:
         self.on_turn: Callable[[], None] = lambda: None
         """It is called when a turn begins, and may still queue commands for it."""
         self.gap_ns = 0
         self._clock = clock
+        self._make_entries = make_entries
         self._replicas: dict[Replica, None] = {}
         self._wanted = self._open = self._stirred = self._late_company = False
         self._wanted_ns = self._turn_ns = self._tick_ns = 0
@@ -88,3 +89,4 @@ class Turns:
             self.on_turn()
         finally:
             self.release()
+        self._make_entries()

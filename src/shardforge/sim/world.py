@@ -10,12 +10,12 @@ import asyncio
 import errno
 import random
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from shardforge.ids import NodeId
+from shardforge.ports import Synced, sync_each
 from shardforge.sim.true_time import TrueTime
 from shardforge.storage.files import sync_data
 
@@ -169,6 +169,6 @@ class SimBlocking:
         await world.while_paused(self._node)
         return result
 
-    async def datasync(self, descriptor: int) -> None:
-        """The same of an fdatasync. Simulated logs are in memory and ask for none."""
-        await self.run(partial(sync_data, descriptor))
+    def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
+        """The same of syncs. Simulated logs are in memory and ask for none."""
+        sync_each(self, sync_data, descriptors, done)

@@ -42,60 +42,37 @@ def run(loop: str, body: Body) -> None:
         runner.run(bounded())
 
 
+def synced(blocking: ThreadBlocking, *files: int) -> asyncio.Future[dict[int, OSError]]:
+    errors = asyncio.get_running_loop().create_future()
+    blocking.sync_files(files, errors.set_result)
+    return errors
+
+
 @pytest.mark.parametrize("loop", LOOPS)
-def test_of_many_syncs_at_a_time_each_gets_the_result_of_its_own_file(loop: str, descriptor: int) -> None:
+def test_of_many_hand_overs_at_a_time_each_gets_the_errors_of_its_own_files(loop: str, descriptor: int) -> None:
+    device = os.open("/dev/null", os.O_RDWR)
+    numbers = {NOT_OPEN: errno.EBADF, device: errno.EINVAL}
+
     async def body(blocking: ThreadBlocking) -> None:
         chance = random.Random(1)
         for _ in range(3):  # later rounds use the memory of earlier requests
             os.pwrite(descriptor, b"x" * 5000, 0)
-            files = chance.choices((descriptor, NOT_OPEN), k=20)
-            results = await asyncio.gather(*map(blocking.datasync, files), return_exceptions=True)
-            assert [result and result.errno for result in results] == [
-                None if file == descriptor else errno.EBADF for file in files
+            groups = [chance.sample([descriptor, *numbers], chance.randint(1, 3)) for _ in range(12)]
+            results = await asyncio.gather(*(synced(blocking, *files) for files in groups))
+            assert [{file: error.errno for file, error in errors.items()} for errors in results] == [
+                {file: numbers[file] for file in files if file in numbers} for files in groups
             ]
             assert not datasync._under_way
 
     run(loop, body)
+    os.close(device)
 
 
-@pytest.mark.parametrize("loop", LOOPS)
-def test_a_failure_is_raised_with_its_number(loop: str) -> None:
-    async def body(blocking: ThreadBlocking) -> None:
-        for bad, number in (
-            (NOT_OPEN, errno.EBADF),
-            (os.open("/dev/null", os.O_RDWR), errno.EINVAL),
-        ):
-            with pytest.raises(OSError, match=os.strerror(number)) as caught:
-                await blocking.datasync(bad)
-            assert caught.value.errno == number
-        os.close(bad)
-
-    run(loop, body)
-
-
-@pytest.mark.parametrize("loop", LOOPS)
-def test_one_that_nobody_waits_for_any_more_harms_no_other(loop: str, descriptor: int) -> None:
-    async def body(blocking: ThreadBlocking) -> None:
-        given_up = asyncio.create_task(blocking.datasync(descriptor))
-        await asyncio.sleep(0)
-        given_up.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await given_up
-        await blocking.datasync(descriptor)
-
-    run(loop, body)
-
-
-def test_a_loop_that_is_closed_meanwhile_ends_what_nobody_knows_of_any_more(
-    descriptor: int,
-) -> None:
+def test_a_loop_that_is_closed_meanwhile_ends_what_nobody_knows_of_any_more(descriptor: int) -> None:
     async def give_up() -> None:
         blocking = ThreadBlocking(1)
-        given_up = [asyncio.create_task(blocking.datasync(descriptor)) for _ in range(8)]
-        await asyncio.sleep(0)
-        for task in given_up:
-            task.cancel()
-        await asyncio.gather(*given_up, return_exceptions=True)
+        for _ in range(8):
+            blocking.sync_files([descriptor], lambda _: None)
         blocking.close()
 
     for _ in range(5):
@@ -140,7 +117,11 @@ def test_a_log_is_made_durable_on_either(loop: str, tmp_path: Path) -> None:
         log = RaftLog.open(tmp_path, segment_size=2000)
         for entry in entries:
             log.append([entry])
-            await log.make_durable(blocking)
+            if (file := log.try_write()) is None:
+                log.sync()
+            else:
+                assert log.durable_index < entry[0]
+                log.synced((await synced(blocking, file)).get(file))
             assert log.durable_index == entry[0]
         assert log.sync_count == len(entries)
         assert log.segment_count > 1
@@ -152,22 +133,12 @@ def test_a_log_is_made_durable_on_either(loop: str, tmp_path: Path) -> None:
     run(loop, body)
 
 
-@pytest.mark.parametrize("loop", LOOPS)
-def test_a_log_that_is_closed_meanwhile_says_so(loop: str, tmp_path: Path) -> None:
-    async def body(blocking: ThreadBlocking) -> None:
-        log = RaftLog.open(tmp_path)
-        for index in (1, 2):
-            log.append([(index, 1, b"entry")])
-            under_way = asyncio.create_task(log.make_durable(blocking))
-            if index == 1:  # makes room in the file
-                await under_way
-        await asyncio.sleep(0)
-        log.close()
-        with pytest.raises(StorageError) as caught:
-            await under_way
-        assert caught.value.sqlstate == "58030"
-        log = RaftLog.open(tmp_path)
-        assert log.last_index >= 1
-        log.close()
-
-    run(loop, body)
+def test_a_log_that_is_closed_meanwhile_says_so(tmp_path: Path) -> None:
+    log = RaftLog.open(tmp_path)
+    log.take_room(100)
+    log.append([(1, 1, b"entry")])
+    assert log.try_write() is not None
+    log.close()
+    with pytest.raises(StorageError) as caught:
+        log.synced(None)
+    assert caught.value.sqlstate == "58030"

@@ -353,8 +353,7 @@ async def test_a_host_that_closes_waits_for_replicas_that_are_dropped_and_takes_
     await asyncio.sleep(0)
     assert host.find(dropped.id) is None
     await host.close()
-    assert dropped._pump is not None
-    assert dropped._pump.done()
+    assert dropped._halted.is_set()
     await dropping
     with pytest.raises(ConsensusError, match="stopping"):
         host.adopt([dropped.descriptor])
@@ -363,8 +362,7 @@ async def test_a_host_that_closes_waits_for_replicas_that_are_dropped_and_takes_
 @given_by(run)
 async def test_replicas_that_a_node_was_given_before_it_had_started_are_started_once(group: Group):
     host = group.open(1, [], given=initial_shards(1, []))
-    pumps = [task for task in asyncio.all_tasks() if task.get_name().startswith("shard-")]
-    assert len(pumps) == len(host.replicas) == 2
+    assert len(host.replicas) == 2
     async with asyncio.timeout(10):
         await host.close()
-    assert all(pump.done() for pump in pumps)
+    assert all(replica._halted.is_set() for replica in host.replicas)

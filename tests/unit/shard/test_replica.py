@@ -20,6 +20,7 @@ from shardforge.encoding.keys import bucket_boundary, meta_key, range_prefix
 from shardforge.errors import ConsensusError, StorageError, TransactionError
 from shardforge.ids import INFINITY, META_SHARD, NodeId
 from shardforge.node.reports import Meter, report_of
+from shardforge.ports import sync_each
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.application import Application
 from shardforge.shard.bootstrap import open_shards
@@ -421,7 +422,7 @@ async def test_a_log_whose_sync_failed_is_opened_again_when_the_disk_is_well(tmp
 
     with monkeypatch.context() as broken:
         broken.setattr(OsFiles, "sync", fail)
-        broken.setattr(ThreadBlocking, "datasync", fail)
+        broken.setattr(ThreadBlocking, "sync_files", lambda pool, files, done: sync_each(pool, fail, files, done))
         with pytest.raises(TransactionError) as caught:
             await write(store, {A: b"lost, or not"})
         assert caught.value.sqlstate == "40003"
@@ -558,9 +559,6 @@ class FailingLog:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._log, name)
-
-    async def make_durable(self, blocking: Inline) -> None:
-        await blocking.run(self.sync)
 
     def sync(self) -> int:
         if self.fails:

@@ -29,7 +29,7 @@ class Replica:
 @pytest.mark.parametrize(("commands", "iterations"), [(1, 2), (10, 11), (1000, PATIENCE_NS // ITERATION_NS)])
 async def test_a_turn_waits_while_each_iteration_brings_a_command(commands: int, iterations: int) -> None:
     clock, first, other = Clock(), Replica(), Replica()
-    turns = Turns(clock)
+    turns = Turns(clock, lambda: None)
     turns.join(first)
     while not first.turns:
         clock.now += ITERATION_NS
@@ -40,7 +40,7 @@ async def test_a_turn_waits_while_each_iteration_brings_a_command(commands: int,
 
 
 def test_commands_whose_timestamps_have_come_need_no_further_turn() -> None:
-    turns, replica = Turns(Clock()), Replica()
+    turns, replica = Turns(Clock(), lambda: None), Replica()
     turns.reopen()
     turns.join(replica)  # asking for a turn would fail here, without an event loop
     turns.release()

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -22,6 +23,7 @@ from shardforge.scheduler.waiting import finished, settle
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.command import Applied, Command, applied_of, decode, is_split, may_ingest
 from shardforge.shard.consensus import LogReader, encode_membership, found
+from shardforge.shard.full_disk import is_damage
 from shardforge.shard.log import ShardLog
 from shardforge.shard.machine import StateMachine
 from shardforge.shard.past_outcomes import changes_rows_only
@@ -97,14 +99,9 @@ class Repair:
         return not self._replica.only_copy and self._replica.size_bytes <= size_max
 
     @property
-    def ready(self) -> bool:
-        """Whether a state is here that can take the engine's place at once."""
-        return self._staged is not None
-
-    @property
     def due(self) -> bool:
         """Whether `work` may have something to do between two entries."""
-        return self.ready or (self._since is not None and self._log.damage is not None)
+        return self._staged is not None or (self._since is not None and self._log.damage is not None)
 
     @property
     def needs_log(self) -> bool:
@@ -121,6 +118,28 @@ class Repair:
             self._since = None
 
     # ---- data ------------------------------------------------------------------------------------
+
+    async def write(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Do work of the pump that writes to the engine, and again if that has to be mended first."""
+        try:
+            await work()
+        except (DamageError, NoSpaceError, OSError) as error:
+            damaged = is_damage(error)
+        else:
+            return
+        await self.write_again(work, damaged)
+
+    async def write_again(self, work: Callable[[], Awaitable[None]], damaged: bool) -> None:
+        """Begin failed work again when there is room, or with an engine that is whole."""
+        if not damaged:
+            await self._replica.room.found_for(partial(self.resume, work))
+            return
+        with suppress(DamageError):
+            await self.renew_engine()
+            await work()
+            return
+        await self.leap()  # what it reads is damaged too
+        await work()
 
     async def _fetch(self) -> None:
         """Fetch a state until one has taken the damaged engine's place."""
@@ -139,6 +158,7 @@ class Repair:
             else:
                 await blocking.run(damaged.close)  # readers go on with the files that they have open, or ask again
         self._task = None
+        replica.wake()  # the log may be cut again
 
     async def _fetched(self) -> Engine:
         """Rebuild this replica's engine from another member's state. Raises DatabaseError."""

@@ -106,9 +106,9 @@ def unpack_header(data: bytes) -> Header | None:
     return Header(sequence, previous, previous_end, magic == HEADER_MAGIC)
 
 
-def pack_mark(mark: Mark) -> bytes:
+def pack_mark(mark: tuple[int, int]) -> bytes:
     """The whole content of the mark file."""
-    body = _PAIR.pack(*mark)
+    body = _PAIR.pack(mark[0], mark[1])
     return body + _CHECKSUM.pack(crc32c(body))
 
 

@@ -67,10 +67,10 @@ class LogIndex:
         at = index - self.base_index - 1
         return Place(self._sequences[at], self._offsets[at], self._sizes[at])
 
-    def placed(self, index: int, place: Place) -> None:
+    def placed(self, index: int, sequence: int, offset: int, size: int) -> None:
         """The live entry `index` was written there."""
         at = index - self.base_index - 1
-        self._sequences[at], self._offsets[at], self._sizes[at] = place
+        self._sequences[at], self._offsets[at], self._sizes[at] = sequence, offset, size
 
     def append(self, index: int, term: int, place: Place) -> None:
         """Add an entry; it replaces every entry from its index on."""

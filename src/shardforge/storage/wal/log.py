@@ -1,9 +1,9 @@
 """One shard's Raft log on disk: the only write-ahead log there is.
 
 `append`, `set_hard_state`, `truncate_suffix` and `reset` change the log in memory and cost no I/O; `sync` makes
-everything up to its call durable with one write and one fdatasync, and belongs on a thread; `make_durable` does the
-same and waits, for the fdatasync alone where the write is a small one. One of them at a time; the others may be called
-meanwhile and go with the next one.
+everything up to its call durable with one write and one fdatasync, and belongs on a thread; `try_write` makes a
+small write at once, and leaves the fdatasync to its caller, who reports it by `synced`. One write at a time; the others
+may be called meanwhile and go with the next one.
 
     wal/0000000000000001.log ...     segments; see `wal.format`
     wal/mark                         the durable end, rewritten in place after each fdatasync, not synced
@@ -25,7 +25,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from shardforge.errors import StorageError
-from shardforge.ports import Blocking
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError, unreadable
 from shardforge.storage.files import Files, NoSpaceError, OsFiles, failure, is_full
@@ -66,14 +65,16 @@ Entry = tuple[int, int, bytes]
 """(index, term, data)"""
 
 
-class _Change(NamedTuple):
+class _Change:
     """A record still to be written; `entry` is the entry's index, 0 for other kinds."""
 
-    kind: bytes
-    payload: bytes
-    entry: int = 0
-    body: bytes = b""
-    """The rest of the payload, where it is too large to be copied on the event loop."""
+    def __init__(self, kind: bytes, payload: bytes, entry: int = 0, body: bytes = b"") -> None:
+        self.kind = kind
+        self.payload = payload
+        self.entry = entry
+        self.body = body
+        """The rest of the payload, where it is too large to be copied on the event loop."""
+        self.size = FRAME_SIZE + len(payload) + len(body)
 
 
 class _Position(NamedTuple):
@@ -93,6 +94,8 @@ class RaftLog:
         self._segment_size = segment_size
         self._index = LogIndex()
         self._pending: list[_Change] = []
+        self._unsynced: list[_Change] = []
+        """What `try_write` has written."""
         self._unwritten: dict[int, _Change] = {}
         self._segments: dict[int, int] = {}
         """Sequence -> where its content ends; the last one is open for writing."""
@@ -192,8 +195,7 @@ class RaftLog:
             *entries,
         ]
         header = pack_header(Header(sequence, *previous))
-        data, places = _render(sequence, len(header), changes)
-        data = header + data
+        data = header + _render(sequence, len(header), changes)
         path = self._path(sequence)
         draft = path.with_suffix(".draft")
         descriptor = files.open(draft, create=True)
@@ -212,8 +214,11 @@ class RaftLog:
         with self._state:
             self._sequence = sequence
             self._segments[sequence] = len(data)
-            for change, place in places:
-                self._index.placed(change.entry, place)
+            offset = len(header)
+            for change in changes:
+                if change.entry:
+                    self._index.placed(change.entry, sequence, offset, change.size)
+                offset += change.size
         files.write(self._mark_descriptor, pack_mark(Mark(sequence, len(data))), 0)
 
     def close(self) -> None:
@@ -425,50 +430,40 @@ class RaftLog:
                     raise self._give_up(error) from error
             return self._durable_index
 
-    async def make_durable(self, blocking: Blocking) -> None:
-        """Make every change made before the call durable; no other call may write meanwhile.
+    def try_write(self) -> int | None:
+        """Write what is pending, if it is little and fits in; the file that is to be synced. None: nothing was done.
 
-        Raises: as `sync` does.
+        No other call writes meanwhile, so it needs no lock. Raises: as `sync` does.
         """
+        self._check_usable()
+        assert not self._unsynced, "a write begins when the one before it is synced"
+        pending, offset = self._pending, self._segments[self._sequence]
+        size = sum(change.size for change in pending)
+        if not pending or size > _QUICK_SIZE or offset + size >= min(self._reserved_end, self._segment_size):
+            return None
         try:
-            begun = self._write_quickly()
-            if begun is not None:
-                await blocking.datasync(self._descriptor)
-                self._written(*begun)
+            self._files.write(self._descriptor, _render(self._sequence, offset, pending), offset)
         except OSError as error:
+            if is_full(error):
+                return None  # `sync` says whether there is room
             raise self._give_up(error) from error
-        except BaseException:
-            gone = StorageError(f"a sync of the log {self._folder} was given up")
-            self._failed = self._failed or gone
-            raise
-        if begun is None:
-            await blocking.run(self.sync)
+        self._unsynced, self._pending = pending, []
+        return self._descriptor
+
+    def synced(self, error: OSError | None) -> None:
+        """Take the result of the sync that followed `try_write`. Raises StorageError: the log is out of use."""
+        written, self._unsynced = self._unsynced, []
+        if error is not None:
+            raise self._give_up(error) from error
+        try:
+            self._written(written)
+        except OSError as failed:
+            raise self._give_up(failed) from failed
 
     def _give_up(self, error: OSError) -> StorageError:
         """Stop all writing, and return the error to raise."""
         self._failed = failure(error, f"write the log {self._folder}")
         return self._failed
-
-    def _write_quickly(self) -> tuple[int, list[tuple[_Change, Place]]] | None:
-        """Write what is pending, if it is little and fits in; what `_written` is to be told. None: nothing was done."""
-        with self._state:
-            self._check_usable()
-            pending, offset = self._pending, self._segments[self._sequence]
-            size = sum([len(change.payload) + len(change.body) + FRAME_SIZE for change in pending])
-            room = min(self._reserved_end, self._segment_size) - offset
-            if not pending or size > _QUICK_SIZE or size >= room:
-                return None
-            self._pending = []
-        data, places = _render(self._sequence, offset, pending)
-        try:
-            self._files.write(self._descriptor, data, offset)
-        except OSError as error:
-            if not is_full(error):
-                raise
-            with self._state:
-                self._pending = pending + self._pending  # `sync` says whether there is room
-            return None
-        return offset + len(data), places
 
     def _position(self) -> _Position:
         index = self._index
@@ -479,7 +474,7 @@ class RaftLog:
         """Write and sync; start a new segment when this one is full, so that it has no unsynced end."""
         files, sequence = self._files, self._sequence
         offset = self._segments[sequence]
-        data, places = _render(sequence, offset, pending)
+        data = _render(sequence, offset, pending)
         end = offset + len(data)
         if end > self._reserved_end:
             self.take_room(len(data))
@@ -488,7 +483,7 @@ class RaftLog:
         except OSError as error:
             raise self._no_space() if is_full(error) else error from error
         files.sync(self._descriptor)
-        self._written(end, places)
+        self._written(pending)
         if end >= self._segment_size or (position.last[0] == position.base[0] and end > _RESERVE_SIZE):
             try:
                 self._create_segment(Mark(sequence, end), position)
@@ -520,23 +515,22 @@ class RaftLog:
         """The error for a full disk. Bytes beyond the durable end do not count: the next attempt writes over them."""
         return NoSpaceError(f"could not write the log {self._folder}: No space left on device")
 
-    def _written(self, end: int, places: list[tuple[_Change, Place]]) -> None:
-        """Note that the segment is durable up to `end`."""
-        self._files.write(self._mark_descriptor, pack_mark(Mark(self._sequence, end)), 0)
-        self.synced_bytes += end - self._segments[self._sequence]
+    def _written(self, changes: list[_Change]) -> None:
+        """Note that these records are durable at the segment's end."""
+        sequence, offset = self._sequence, self._segments[self._sequence]
+        size = sum(change.size for change in changes)
+        self._files.write(self._mark_descriptor, pack_mark((sequence, offset + size)), 0)
+        self.synced_bytes += size
         self.sync_count += 1
         with self._state:
-            self._segments[self._sequence] = end
-            self._settle(places)
-
-    def _settle(self, places: list[tuple[_Change, Place]]) -> None:
-        """Note where entries now are, unless they were replaced or dropped while they were written."""
-        for change, place in places:
-            if self._unwritten.get(change.entry) is change:
-                self._index.placed(change.entry, place)
-                del self._unwritten[change.entry]
-                if change.entry == self._durable_index + 1:
-                    self._durable_index = change.entry
+            self._segments[sequence] = offset + size
+            for change in changes:
+                if self._unwritten.get(change.entry) is change:  # it may have been replaced or dropped meanwhile
+                    self._index.placed(change.entry, sequence, offset, change.size)
+                    del self._unwritten[change.entry]
+                    if change.entry == self._durable_index + 1:
+                        self._durable_index = change.entry
+                offset += change.size
 
     def begin_segment(self) -> None:
         """Make everything durable, and write to another segment from now on. Blocks; no change is made meanwhile."""
@@ -571,21 +565,15 @@ class RaftLog:
                 raise self._failed from error
 
 
-def _render(sequence: int, offset: int, changes: Iterable[_Change]) -> tuple[bytes, list[tuple[_Change, Place]]]:
-    """The bytes of one write: records from `offset` on, and where each entry's record is."""
+def _render(sequence: int, offset: int, changes: list[_Change]) -> bytes:
+    """The bytes of one write: records from `offset` on."""
     parts: list[bytes] = []
-    places: list[tuple[_Change, Place]] = []
     for change in changes:
         begins = not parts
         if change.body:
             head = pack_record_head(sequence, offset, change.kind, change.payload, change.body, begins=begins)
             parts += [head, change.body]
-            size = len(head) + len(change.body)
         else:
-            record = pack_record(sequence, offset, change.kind, change.payload, begins=begins)
-            parts.append(record)
-            size = len(record)
-        if change.kind == ENTRY:
-            places.append((change, Place(sequence, offset, size)))
-        offset += size
-    return b"".join(parts), places
+            parts.append(pack_record(sequence, offset, change.kind, change.payload, begins=begins))
+        offset += change.size
+    return b"".join(parts)
