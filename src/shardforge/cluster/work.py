@@ -21,8 +21,11 @@ IDLE_LOAD = 20.0
 """The weight of an idle shard, in requests a second. Background work stays below it, and moves nothing."""
 CONTROLLER_SHARE = 0.08
 """The controller's own work, as a share of the work of all leaders."""
-SHARDS_A_PROCESS = 1.5
-"""Load is cut until a process's due is so many shards. Fewer cannot be spread evenly, and more cost log entries."""
+DUES_MAX = 4 / 3
+"""Only a shard with more than so many times a process's due of all requests is split for its load.
+
+Its halves lie around one due, so each process gets about one busy shard. More would only cost log entries.
+"""
 BUSY_AMONG_SEVERAL = 0.5
 """The first split makes commits cross shards. Later ones cost less, so they come at this share of a process's time."""
 UNEVEN = 1.25
@@ -101,25 +104,25 @@ def stays_with_user(view: View, shard: ShardState, node: NodeId) -> bool:
     return shard.user == shard.leader == node and view.use_of(node).busy < BUSY
 
 
-def fair_load(view: View, shards: Sequence[ShardState]) -> float:
+def fair_load(view: View, shards: Sequence[ShardState], load_max: float) -> float:
     """The requests a second above which a shard is too large a piece of the cluster's work."""
     total = sum(shard.load for shard in shards if shard.id != META_SHARD)
-    return max(LOAD_MIN, total / (SHARDS_A_PROCESS * max(1, len(view.ready))))
+    return max(min(LOAD_MIN, load_max), DUES_MAX * total / max(1, len(view.ready)))
 
 
 def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> list[ShardState]:
     """The shards that a split would relieve, the heaviest first. `load_max` is `sharding.max_shard_load`."""
-    fair, lone = fair_load(view, shards), lone_shard(shards)
+    fair, lone = fair_load(view, shards, load_max), lone_shard(shards)
     found = []
     for shard in shards:
         leader = shard.leader
-        if shard.id == META_SHARD or leader is None or not load_max or shard.load <= min(fair, load_max):
+        if shard.id == META_SHARD or leader is None or not load_max or shard.load <= fair:
             continue
         takers = [n for n in view.ready - {leader} if n in shard.members.voters or view.allows(shard, leader, n)]
         use = view.use_of(leader)
         too_many = shard.load > load_max and lone != (shard, leader)
         too_busy = (
-            shard.load > fair
+            shard.load > LOAD_MIN
             and shard.own_share < OWN_SHARE
             and use.busy >= (BUSY if lone else BUSY_AMONG_SEVERAL)
             and any(view.use_of(node).running * UNEVEN < use.running for node in takers)

@@ -248,7 +248,7 @@ class ShardingConfig:
         1, values.integer(1, 64), "an integer from 1 to 64", "Shards made at the first start, besides the meta shard."
     )
     max_shard_size: int = key(
-        512 * MIB,
+        1024 * MIB,
         values.size(MIB),
         'a size like "512MB", 1MB or more',
         "A larger shard is split in two while it serves.",
@@ -258,7 +258,7 @@ class ShardingConfig:
         2500,
         values.integer(0, 1_000_000),
         "an integer from 0 to 1000000",
-        "One of several shards is split above so many requests a second. 0: no shard is split for its load.",
+        "Shards are split above so many requests a second, until each process has one. 0: never for their load.",
         SYSTEM,
     )
     merge_after_sec: int = key(

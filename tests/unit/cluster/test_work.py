@@ -129,13 +129,14 @@ def test_the_only_shard_is_split_when_its_leader_is_busy_and_others_can_help() -
     assert split(busy(0.8, 0.4, 0.4), hot, most=0) == []
 
 
-def test_splits_end_when_shards_are_fine_enough() -> None:
+def test_splits_end_at_one_shard_for_each_process() -> None:
     def even(count: int, load: int) -> list[ShardState]:
         return [shard(1, 2, 3, number=number + 1, load=load) for number in range(count)]
 
-    assert len(split(busy(0.9, *[0.3] * 7), *even(8, 900))) == 8
-    assert split(busy(0.9, *[0.3] * 7), *even(16, 900)) == []
-    assert len(split(busy(0, 0, 0), *even(16, 2600))) == 16, "max_shard_load"
+    assert len(split(busy(0.9, *[0.3] * 7), *even(4, 900))) == 4
+    assert split(busy(0.9, *[0.3] * 7), *even(8, 900)) == []
+    assert len(split(busy(0, 0, 0), *even(2, 2600))) == 2, "max_shard_load"
+    assert split(busy(0, 0, 0), *even(3, 2600)) == []
 
 
 def test_nothing_is_split_where_no_other_process_can_lead() -> None:

@@ -64,7 +64,7 @@ class ShardMerger:
         view, shards = controller.view(), [sight.state for sight in controller.shards()]
         if not controller.map.whole or len(shards) < len(known):
             return None
-        load = min(config.max_shard_load, fair_load(view, shards)) if len(view.able) > 1 else 0
+        load = fair_load(view, shards, config.max_shard_load) if config.max_shard_load and len(view.able) > 1 else 0
         busy = controller.history.moving() | {one.id for one in shards if one.occupied or not view.settled(one)}
         limits = Limits(config.max_shard_size, load, MERGED_BYTES_MAX)
         found = small_neighbours(shards, limits, busy, sticky_of(controller.map.rows.values()))
