@@ -13,8 +13,8 @@ from shardforge.shard.turns import Turns
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene
 
-UNPACED_SECONDS = 0.0015
-"""A simulated sync takes up to half of this."""
+UNPACED_SECONDS = 0.003
+"""A commit may wait for the sync before its own, and for a slice of other work."""
 
 
 async def prepared(cluster: Cluster) -> list[int]:
@@ -50,6 +50,7 @@ async def a_crowd_is_paced_while_the_core_is_full(cluster: Cluster) -> None:
 
 async def a_lone_writer_on_a_full_core_never_waits(cluster: Cluster) -> None:
     assert max(await waits_of(cluster, (await prepared(cluster))[:1], 0.1)) < UNPACED_SECONDS
+    assert cluster[1].host.turns.gap_ns == 0
 
 
 async def a_few_writers_on_a_full_core_wait_little(cluster: Cluster) -> None:
