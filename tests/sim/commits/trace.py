@@ -63,8 +63,9 @@ class Trace:
         table = stage.cluster[1].instance.catalog.current("shardforge").table("public", "t")
         self._reader = RowReader(table, [table.columns[1].id])
         self._planner = stage.cluster.direct(CLIENT)
+        self._speaker = 0
         world = stage.cluster.world
-        world.delay, world.weather.disk_seconds, world.watch = lambda: HOP_SECONDS, 0.0, self._watch
+        world.delay, world.weather.disk_seconds, world.watch = self._delay, 0.0, self._watch
 
     # ---- the script ------------------------------------------------------------------------------
 
@@ -109,7 +110,12 @@ class Trace:
 
     # ---- what is seen ----------------------------------------------------------------------------
 
+    def _delay(self) -> float:
+        """Messages of one moment arrive in the order of their senders, so the same leader always allocates first."""
+        return HOP_SECONDS + self._speaker * 1e-6
+
     def _watch(self, parcel: Parcel) -> None:
+        self._speaker = parcel.to if parcel.is_answer else parcel.sender
         if parcel.method == RAFT:
             for shard, commands in self._new_entries(parcel):
                 for one in commands:
