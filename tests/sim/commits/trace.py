@@ -29,8 +29,6 @@ from tests.sim.commit_scenes import CLIENT, Stage, moment
 from tests.sim.scenes import boundary_of, now
 
 HOP_SECONDS = 0.001
-TIE_SECONDS = 1e-6
-"""Of two messages of one moment, that between the lower nodes arrives first."""
 TRANSACTIONS = range(1 << 42, 1 << 48)
 """The ids of a young cluster's transactions. Counts are smaller, and timestamps are larger."""
 UNTOLD = {
@@ -66,7 +64,6 @@ class Trace:
         self._reader = RowReader(table, [table.columns[1].id])
         self._planner = stage.cluster.direct(CLIENT)
         self._speaker = 0
-        self._hop_seconds = HOP_SECONDS
         world = stage.cluster.world
         world.delay, world.weather.disk_seconds, world.watch = self._delay, 0.0, self._watch
 
@@ -118,7 +115,6 @@ class Trace:
         return HOP_SECONDS + self._speaker * 1e-6
 
     def _watch(self, parcel: Parcel) -> None:
-        self._hop_seconds = HOP_SECONDS + (parcel.sender + parcel.to) * TIE_SECONDS
         self._speaker = parcel.to if parcel.is_answer else parcel.sender
         if parcel.method == RAFT:
             for shard, commands in self._new_entries(parcel):
