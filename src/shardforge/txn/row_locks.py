@@ -64,6 +64,7 @@ class _Ahead:
         self.strength = strength
         self.newest: Entry | None = row[1] if row is not None and row[0] else None
         """The version of a row that is locked."""
+        self.is_known = row is not None
         self.refused = row is not None and not row[0]
         """Whether another transaction holds it."""
 
@@ -156,6 +157,10 @@ class RowLocks:
                 self.drop_ahead()
             elif ahead is not None and ahead.refused and ahead.strength <= strength:
                 return False, ABSENT
+            elif ahead is not None and not ahead.is_known:
+                # The commit that hid this row may have hidden many. They are asked for together again after it.
+                self.ahead_max = KEYS_A_CALL
+                self._ahead = {other: one for other, one in self._ahead.items() if one.is_known}
         while True:
             shard = self._coordinator.router.shard_of(key)
             if self._returned:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.shard.leader.messages import LockRow, ReadKeys
-from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, moment, play
+from shardforge.shard.leader.messages import Finish, LockRow, ReadKeys
+from tests.sim.commit_scenes import Scene, Stage, add, moment, play
 from tests.sim.scenes import Held, now
 
 BY_KEY = "SELECT n FROM t WHERE id = $1"
@@ -79,12 +79,14 @@ async def a_session_is_ended_amid_a_read(stage: Stage) -> None:
 
 
 async def rows_that_are_still_intents_are_locked_by_the_batch(stage: Stage) -> None:
+    finish, singly = stage.hold(Finish, count=None), []
     await stage.client.run("INSERT INTO t SELECT generate_series(1000, 2500), 0")
-    singly = stage.cluster.hold(LockRow, sender=CLIENT)
-    await stage.client.run(
-        "INSERT INTO t SELECT generate_series(2500, 2300, -1), 0 ON CONFLICT (id) DO UPDATE SET n = 1"
-    )
-    assert not singly.parcels
+    stage.hold(LockRow, when=singly.append)
+    upsert = "INSERT INTO t SELECT generate_series(2500, 2300, -1), 0 ON CONFLICT (id) DO UPDATE SET n = 1"
+    outcome = await stage.start(finish, upsert)
+    finish.release()
+    assert await outcome == "ok"
+    assert len(singly) == 1, "only the first row waits for the outcome of the commit"
     assert await stage.other.value("SELECT sum(n) FROM t") == 201
 
 
