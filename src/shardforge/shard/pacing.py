@@ -14,6 +14,8 @@ STEP_NS: Final = 1_000_000
 GAP_NS_MAX: Final = 8_000_000
 FULL_SHARE: Final = 0.9
 FREE_SHARE: Final = 0.8
+FEW: Final = 4
+"""A shard has few commits if the largest entry of its turn has more than so many times their bytes."""
 
 
 def is_late(gap_ns: int, since_turn_ns: int) -> bool:
@@ -26,3 +28,8 @@ def next_gap_ns(gap_ns: int, passed_ns: int, busy_share: float, *, late_company:
     if busy_share < FREE_SHARE or not late_company:
         return max(0, gap_ns - passed_ns // TICK_NS * STEP_NS)
     return min(GAP_NS_MAX, gap_ns + STEP_NS) if busy_share > FULL_SHARE else gap_ns
+
+
+def skips_turn(gap_ns: int, waited_ns: int, size: int, largest: int) -> bool:
+    """Whether a shard waits for the next turn: it has few commits beside the busiest, and that turn comes in time."""
+    return size * FEW < largest and waited_ns + gap_ns + STEP_NS <= GAP_NS_MAX

@@ -125,6 +125,10 @@ class Replica(GroupMember):
         if self._proposals.undefer():
             self._with.turns.join(self)
 
+    def queued_bytes(self) -> int:
+        """The size of its next entry."""
+        return self._proposals.next()[1]
+
     def take_turn(self) -> None:
         """Make entries of what is queued, as soon as the last one is durable."""
         self._has_turn = bool(self._proposals.queued)

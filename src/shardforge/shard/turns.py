@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from shardforge.ports import Clock
-from shardforge.shard.pacing import STEP_NS, TICK_NS, is_late, next_gap_ns
+from shardforge.shard.pacing import STEP_NS, TICK_NS, is_late, next_gap_ns, skips_turn
 
 if TYPE_CHECKING:
     from shardforge.shard.replica import Replica
@@ -31,7 +31,8 @@ class Turns:
         self.gap_ns = 0
         self._clock = clock
         self._make_entries = make_entries
-        self._replicas: dict[Replica, None] = {}
+        self._replicas: dict[Replica, int] = {}
+        """Those with queued commands, and since when the first of these may have waited."""
         self._wanted = self._open = self._stirred = self._late_company = False
         self._wanted_ns = self._turn_ns = self._tick_ns = 0
         self._reading = (0, 0)
@@ -48,7 +49,7 @@ class Turns:
 
     def join(self, replica: Replica) -> None:
         """A replica has queued a command."""
-        self._replicas[replica] = None
+        self._replicas.setdefault(replica, self._turn_ns - self.gap_ns if self._open else self._turn_ns)
         if not self._open:
             self.want()
 
@@ -59,8 +60,15 @@ class Turns:
     def release(self) -> None:
         """Let the replicas make their entries."""
         replicas, self._replicas, self._open = self._replicas, {}, False
-        for replica in replicas:
-            replica.take_turn()
+        sizes = {replica: replica.queued_bytes() for replica in replicas} if self.gap_ns and len(replicas) > 1 else {}
+        largest = max(sizes.values()) if sizes else 0
+        for replica, since_ns in replicas.items():
+            if sizes and skips_turn(self.gap_ns, self._turn_ns - since_ns, sizes[replica], largest):
+                self._replicas[replica] = since_ns
+            else:
+                replica.take_turn()
+        if self._replicas and not self._wanted:
+            self.want()
 
     def _consider(self) -> None:
         now_ns = self._clock.monotonic_ns()
@@ -88,5 +96,6 @@ class Turns:
         try:
             self.on_turn()
         finally:
-            self.release()
+            if self._open:
+                self.release()
         self._make_entries()
