@@ -13,7 +13,7 @@ from bench.cores.cluster import Cluster
 Metrics = dict[str, Any]
 
 LONE_CLIENTS = 8
-LONE_TRANSACTIONS = 6
+LONE_TRANSACTIONS = 50
 
 
 class Measurement:

@@ -1,7 +1,7 @@
 """The gap between the turns of a process. It grows while the core is full, so that fewer entries hold more commits.
 
 A gap is of no use where all writers wait long before its end, as a lone writer beside a long query does. So it also
-shrinks unless commands find company in its last part.
+shrinks unless commands find company in its second half.
 PURE.
 """
 
@@ -14,6 +14,9 @@ STEP_NS: Final = 1_000_000
 GAP_NS_MAX: Final = 8_000_000
 FULL_SHARE: Final = 0.9
 FREE_SHARE: Final = 0.8
+VAIN_WAITS_MAX: Final = 4
+UNPACED_NS: Final = 100_000_000
+"""If that many waits in a row gather the same number, each turn has all writers. Then there is no gap for so long."""
 FEW: Final = 4
 """A shard has few commits if the largest entry of its turn has more than so many times their bytes."""
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from shardforge.ports import Clock
-from shardforge.shard.pacing import STEP_NS, TICK_NS, is_late, next_gap_ns, skips_turn
+from shardforge.shard.pacing import STEP_NS, TICK_NS, UNPACED_NS, VAIN_WAITS_MAX, is_late, next_gap_ns, skips_turn
 
 if TYPE_CHECKING:
     from shardforge.shard.replica import Replica
@@ -33,17 +33,19 @@ class Turns:
         self._make_entries = make_entries
         self._replicas: dict[Replica, int] = {}
         """Those with queued commands, and since when the first of these may have waited."""
-        self._wanted = self._open = self._stirred = self._late_company = False
-        self._wanted_ns = self._turn_ns = self._tick_ns = 0
+        self._wanted = self._open = self._late_company = False
+        self._wanted_ns = self._turn_ns = self._tick_ns = self._vain_waits = 0
+        self._commands = self._commands_before = 0
+        """How many have wanted the next turn, and the last one."""
         self._reading = (0, 0)
         """When the busy time was last read, and how much it was."""
 
     def want(self) -> None:
         """Have a turn begin soon."""
-        self._stirred = True
+        self._commands += 1
         if not self._wanted:
             self._wanted, self._wanted_ns = True, self._clock.monotonic_ns()
-            asyncio.get_running_loop().call_soon(self._consider)
+            asyncio.get_running_loop().call_soon(self._consider, 0)
         elif not self._late_company:
             self._late_company = is_late(self.gap_ns, self._clock.monotonic_ns() - self._turn_ns)
 
@@ -70,16 +72,15 @@ class Turns:
         if self._replicas and not self._wanted:
             self.want()
 
-    def _consider(self) -> None:
+    def _consider(self, seen: int) -> None:
         now_ns = self._clock.monotonic_ns()
         if now_ns - self._tick_ns >= TICK_NS:
             self._tick(now_ns)
         left_ns = self._turn_ns + self.gap_ns - now_ns
         if left_ns * 2 > STEP_NS:  # timers count whole milliseconds
-            asyncio.get_running_loop().call_later(left_ns / 1e9, self._begin)
-        elif self._stirred and now_ns - self._wanted_ns < PATIENCE_NS:
-            self._stirred = False
-            asyncio.get_running_loop().call_soon(self._consider)
+            asyncio.get_running_loop().call_later(left_ns / 1e9, self._end_gap)
+        elif self._commands > seen and now_ns - self._wanted_ns < PATIENCE_NS:
+            asyncio.get_running_loop().call_soon(self._consider, self._commands)
         else:
             self._begin()
 
@@ -91,8 +92,15 @@ class Turns:
         self.gap_ns = next_gap_ns(self.gap_ns, now_ns - self._tick_ns, share, late_company=self._late_company)
         self._tick_ns, self._late_company = now_ns, False
 
+    def _end_gap(self) -> None:
+        self._vain_waits = self._vain_waits + 1 if self._commands == self._commands_before else 0
+        if self._vain_waits >= VAIN_WAITS_MAX:
+            self.gap_ns, self._tick_ns = 0, self._clock.monotonic_ns() + UNPACED_NS
+        self._begin()
+
     def _begin(self) -> None:
         self._wanted, self._open, self._turn_ns = False, True, self._clock.monotonic_ns()
+        self._commands_before, self._commands = self._commands, 0
         try:
             self.on_turn()
         finally:

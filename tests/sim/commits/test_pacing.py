@@ -9,6 +9,8 @@ from statistics import mean
 import pytest
 
 from shardforge.shard import pacing
+from shardforge.shard.command import Collect, Commit
+from shardforge.shard.replica import Replica
 from shardforge.shard.turns import Turns
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene
@@ -24,7 +26,7 @@ async def prepared(cluster: Cluster) -> list[int]:
     return cluster.ids_in(1)
 
 
-async def waits_of(cluster: Cluster, keys: list[int], seconds: float, think_ms: int = 0) -> list[float]:
+async def waits_of(cluster: Cluster, keys: list[int], seconds: float, think_ms: int) -> list[float]:
     """The waits in the second half of a time in which one client updates each row."""
     end, waits = now() + seconds, []
 
@@ -49,21 +51,64 @@ async def a_crowd_is_paced_while_the_core_is_full(cluster: Cluster) -> None:
 
 
 async def a_lone_writer_on_a_full_core_never_waits(cluster: Cluster) -> None:
-    assert max(await waits_of(cluster, (await prepared(cluster))[:1], 0.1)) < UNPACED_SECONDS
-    assert cluster[1].host.turns.gap_ns == 0
+    cluster[1].clock.fill_core(60)
+    for _ in range(200):
+        await cluster[1].host.find(1).ordered(Collect(()))
+        assert cluster[1].host.turns.gap_ns == 0
 
 
-async def a_few_writers_on_a_full_core_wait_little(cluster: Cluster) -> None:
-    assert mean(await waits_of(cluster, (await prepared(cluster))[:4], 0.15)) < 0.002
+async def propose_for(seconds: float, replica: Replica, size: int, pause: float) -> list[float]:
+    """The waits of commands that come at random, whether or not the last one is applied."""
+    end, waits, chance = now() + seconds, [], Random(size)
+    while now() < end:
+        refused = Commit(0, 0, 0, [(b"", bytes(size))])
+        replica.propose(refused, lambda _, began=now(): waits.append(now() - began))  # noqa: B008
+        await asyncio.sleep(chance.expovariate(1 / pause))
+    return waits
 
 
+async def a_shard_with_few_commits_skips_turns_for_8_ms_at_most(cluster: Cluster) -> None:
+    host = cluster[1].host
+    busy, quiet = host.find(1), host.find(2)
+    host.turns.gap_ns, host.turns._tick_ns = 2_000_000, 1 << 60  # the gap stays as it is
+    before = busy.applied, quiet.applied
+    _, waits = await asyncio.gather(propose_for(0.1, busy, 500, 0.0005), propose_for(0.1, quiet, 0, 0.001))
+    assert 0 < quiet.applied - before[1] < (busy.applied - before[0]) / 2
+    assert max(waits) < 0.008
+
+
+async def writers_that_come_in_step_are_seldom_paced(cluster: Cluster) -> None:
+    replica, waits = cluster[1].host.find(1), []
+    cluster[1].clock.fill_core(60)
+    for _ in range(150):
+        await asyncio.sleep(0.003)
+        began = now()
+        await asyncio.gather(*(replica.ordered(Collect(())) for _ in range(8)))
+        waits.append(now() - began)
+    assert mean(waits) < 0.001
+
+
+async def writers_that_all_come_early_keep_the_gap_short(cluster: Cluster) -> None:
+    replica = cluster[1].host.find(1)
+    cluster[1].clock.fill_core(60)
+    for turn in range(60):
+        together = [replica.ordered(Collect(())) for _ in range(2 + turn % 2)]
+        await asyncio.sleep(0.0001)
+        await asyncio.gather(*together, replica.ordered(Collect(())))
+        assert cluster[1].host.turns.gap_ns <= 3_000_000
+
+
+FEW = a_shard_with_few_commits_skips_turns_for_8_ms_at_most
 CROWD = a_crowd_is_paced_while_the_core_is_full
 MUTANTS = {
     "no pacing": (CROWD, pacing.next_gap_ns, "busy_share > FULL_SHARE", "False"),
     "a gap without a limit": (CROWD, pacing.next_gap_ns, "GAP_NS_MAX", "1 << 60"),
     "a gap that stays on a free core": (CROWD, pacing.next_gap_ns, "busy_share < FREE_SHARE", "False"),
     "a lone command counts as company": (a_lone_writer_on_a_full_core_never_waits, Turns.want, "elif", "if"),
-    "early company counts": (a_few_writers_on_a_full_core_wait_little, pacing.is_late, ">= gap_ns", ">= 0"),
+    "early company counts": (writers_that_all_come_early_keep_the_gap_short, pacing.is_late, ">= gap_ns", ">= 0"),
+    "vain waits go on": (writers_that_come_in_step_are_seldom_paced, Turns._end_gap, "VAIN_WAITS_MAX", "1 << 60"),
+    "no shard skips a turn": (FEW, pacing.skips_turn, "size * FEW < largest", "False"),
+    "a shard skips turns without a limit": (FEW, pacing.skips_turn, "GAP_NS_MAX", "1 << 60"),
 }
 
 
