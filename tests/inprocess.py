@@ -13,7 +13,7 @@ from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.scheduler.yielding import preemptible
-from shardforge.shard.leader.watches import Subscriber
+from shardforge.shard.leader.watches import Watcher
 from shardforge.sql.session.scripts import statements
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.registry import format_type, output_function
@@ -44,10 +44,10 @@ def session_of(node: Node, *, database: str = "shardforge") -> Session:
     return Session(node.instance, user="shardforge", database=database)
 
 
-def open_feeds(coordinator: Coordinator) -> list[Subscriber]:
-    """The subscribers to commits in this process."""
+def open_feeds(coordinator: Coordinator) -> list[Watcher]:
+    """The watchers of commits in this process."""
     assert coordinator.watches is not None, "a member"
-    return list(coordinator.watches.subscribers.values())
+    return list(coordinator.watches.watchers.values())
 
 
 async def run(session: Session, sql: str, params: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:

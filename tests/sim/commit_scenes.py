@@ -97,9 +97,9 @@ class Stage:
         await moment()
 
     async def kill_client(self) -> None:
-        start = self.cluster[CLIENT].store.membership.start
+        incarnation = self.cluster[CLIENT].store.membership.incarnation
         await self.cluster.crash(CLIENT)
-        await self.cluster[1].services.oracle.report_exit(start)
+        await self.cluster[1].services.oracle.report_exit(incarnation)
 
     async def expect(self, count: int, *rows: int) -> None:
         found = [await self.other.value(read(row)) for row in rows]

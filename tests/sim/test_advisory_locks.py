@@ -67,9 +67,9 @@ async def a_grant_of_a_former_controller_is_void(cluster: Cluster) -> None:
 async def the_controller_joins_again_within_its_term(cluster: Cluster) -> None:
     holder, node = await cluster.session(2), cluster[1]
     await holder.run(LOCK)
-    term, incarnation = node.store.controls, node.store.membership.start
+    term, incarnation = node.store.controls, node.store.membership.incarnation
     await node.services.oracle.report_exit(incarnation)
-    await until(lambda: node.serves and node.store.membership.start != incarnation)
+    await until(lambda: node.serves and node.store.membership.incarnation != incarnation)
     assert node.store.controls == term
     other = await cluster.session(3)
     assert await other.outcome("SELECT pg_try_advisory_lock(2)") == "ok"

@@ -116,7 +116,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "locks that end with their leader": (
         {"workload": "tickets", "faults": ("move",), "by": "a needless 40001"},
-        mutated(Leader.stands, "missed.get(start, 0)", "self.tenure"),
+        mutated(Leader.stands, "missed.get(incarnation, 0)", "self.tenure"),
     ),
     "a slot that moves on before its consumer has confirmed": (
         {"workload": "slot", "by": "sent_moves differs"},

@@ -114,7 +114,7 @@ async def a_process_joins_while_another_hears_nothing_from_the_controller(cluste
     news = [cluster.hold(call, sender=2, count=None) for call in (Allocate, Renew)]
     restart = asyncio.create_task(cluster.restart(3))
     await asyncio.wait({restart}, timeout=1.5)
-    assert not restart.done() or cluster[3].store.membership.start in cluster[2].store.membership.roster
+    assert not restart.done() or cluster[3].store.membership.incarnation in cluster[2].store.membership.roster
     rollback = two.start("ROLLBACK")
     for held in news:
         held.release()

@@ -246,14 +246,14 @@ async def test_no_node_goes_on_with_the_plan_of_a_cancelled_restore(cluster: Clu
 @pytest.mark.parametrize("expires", [False, True])
 @given_by(on_four_nodes)
 async def test_a_dropped_table_stays_until_a_hold_of_any_node_ends(cluster: Cluster, *, expires: bool) -> None:
-    client, holds = await cluster.session(1), cluster[BARE].store.holds
+    client, holds = await cluster.session(1), cluster[BARE].store.protected_timestamps
     await client.run(FILL)
     since = await holds.begin("backup", 4 if expires else 900)
     await client.run("DROP TABLE t")
     await asyncio.sleep(3)
     assert stored(cluster, b"v") == ROWS
     if not expires:
-        await cluster[FOLLOWER].store.holds.release("backup")
+        await cluster[FOLLOWER].store.protected_timestamps.release("backup")
     await until(lambda: not stored(cluster, b"v"))
     assert await holds.oldest(INFINITY) == INFINITY
     with pytest.raises(DatabaseError, match="not kept"):

@@ -269,7 +269,9 @@ async def by_an_earlier_release(cluster: Cluster, _rows: Rows) -> None:
 
 async def run_ahead(how: Callable[[Cluster, Rows], Awaitable[None]], cluster: Cluster) -> None:
     rows = await Rows.make(cluster)
-    await cluster[1].store.holds.keep("backup", await cluster[1].store.holds.begin("backup", 60), 60, versions=False)
+    await cluster[1].store.protected_timestamps.keep(
+        "backup", await cluster[1].store.protected_timestamps.begin("backup", 60), 60, versions=False
+    )
     await rows.add()
     await how(cluster, rows)
     await rows.add()
@@ -277,18 +279,18 @@ async def run_ahead(how: Callable[[Cluster, Rows], Awaitable[None]], cluster: Cl
     client, store = await cluster.session(1), cluster[1].store
     keys = CommitKeyCollector(store.coordinator, cluster[1].clock)
     assert await client.value("SELECT wal_status FROM pg_replication_slots") == "reserved", "the slot has expired"
-    assert "backup" in await store.holds.rows(), "the hold has expired"
+    assert "backup" in await store.protected_timestamps.rows(), "the hold has expired"
     assert not await keys.collect(RETENTION_US), "commit keys have expired"
     await client.run("SET shardforge.as_of_system_time = '-0.1s'")
     assert await client.value("SELECT count(*) FROM t") == len(rows.moments)
     await client.run("RESET ALL", "SELECT pg_drop_replication_slot('kept')")
-    await store.holds.begin("short", 0.1)
+    await store.protected_timestamps.begin("short", 0.1)
     written, garbage = store.oracle.last, cluster[1].services.leaders.garbage
     for _ in range(14):
         await asyncio.sleep(0.5)
         await store.oracle.next()
     assert garbage.horizon() > written, "garbage stays"
-    assert list(await store.holds.rows()) == ["backup"]
+    assert list(await store.protected_timestamps.rows()) == ["backup"]
     assert await keys.collect(SECOND) == len(rows.moments)
 
 

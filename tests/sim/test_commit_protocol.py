@@ -42,7 +42,7 @@ COMMIT, FORK = Transaction.commit, MemoryFiles.fork
 PREWRITE, ALLOCATE = "call_all(calls, self._prewritten)", "self._coordinator.oracle.allocate"
 MARK = "self.leader.pending.commits.get(self._holder.txn)"
 WITHOUT_A_MARK = MARK, f"{MARK} or PendingCommit(self._holder.txn, 0, [])"
-NO_ROSTER = "start in self.oracle.members and ", ""
+NO_ROSTER = "incarnation in self.oracle.members and ", ""
 
 
 async def _commit_if_unchanged(transaction: Transaction) -> None:

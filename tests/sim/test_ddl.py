@@ -165,7 +165,7 @@ async def test_a_concurrent_index_outlasts_writers_and_is_hidden_from_older_snap
 async def test_a_paused_process_delays_ddl_for_less_than_five_seconds(cluster):
     _, two, three = await clients_with_table(cluster)
     await three.run("BEGIN", "INSERT INTO t VALUES (2, 1)")
-    start, began = cluster[3].store.membership.start, now()
+    incarnation, began = cluster[3].store.membership.incarnation, now()
     cluster.pause(3)
     await two.run("CREATE TABLE u (id int)")
     assert now() - began < 5
@@ -173,7 +173,7 @@ async def test_a_paused_process_delays_ddl_for_less_than_five_seconds(cluster):
     await asyncio.sleep(began + 10 - now())
     cluster.resume(3)
     assert await three.outcome("COMMIT") != "ok"
-    await until(lambda: cluster[3].serves and cluster[3].store.membership.start != start)
+    await until(lambda: cluster[3].serves and cluster[3].store.membership.incarnation != incarnation)
     assert await (await cluster.session(3)).rows("SELECT id FROM t UNION ALL SELECT id FROM u") == [(1,)]
 
 

@@ -101,7 +101,7 @@ class LocalCluster:
         self._catalog = instance.catalog
         self._coordinator = instance.store.coordinator
         self._history = instance.store.history
-        self._protected = instance.store.holds
+        self._protected = instance.store.protected_timestamps
         self._plans: dict[str, _Planned] = {}
         self._noted_ns: dict[str, int] = {}
 

@@ -113,7 +113,7 @@ class Incarnation:
             plans=PlanCache(config.sql.statement_cache_size),
             set_log_level=set_log_level,
             started_us=started_us,
-            process_ids=ProcessIds(host.node, store.membership.start),
+            process_ids=ProcessIds(host.node, store.membership.incarnation),
             spill=spill,
             workers=workers,
             upstreams=upstreams,

@@ -185,7 +185,7 @@ class Lifecycle:
 
     async def _wait_while_excluded(self) -> None:
         while self._links.excluded:
-            self._links.note_end(self.services.oracle.roster.start_at(self._host.node))
+            self._links.note_end(self.services.oracle.roster.incarnation_at(self._host.node))
             self.stale_reads.stand_by()  # in case it loses its other links too
             await self._links.changed.wait(LOOK_SECONDS)
         self._links.note_end(0)
@@ -218,7 +218,7 @@ class Lifecycle:
         while not membership.ended.done():
             if self._links.excluded:
                 membership.give_up_lease()
-                self._links.note_end(membership.start)
+                self._links.note_end(membership.incarnation)
                 return self._links.refusal() or "this node is excluded from the cluster"
             looks = 0 if membership.held() else looks + 1
             if not looks:

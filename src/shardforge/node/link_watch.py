@@ -152,18 +152,18 @@ class LinkWatch:
     def _decide(self) -> None:
         """The controller's part."""
         authority, table = self._services.authority, self._table
-        term = authority.term
-        if term is None:
+        state = authority.state
+        if state is None:
             return
         links, before = self.links, self.verdict
-        if self._decided_by != (term.number, before, links):
-            self._decided_by = term.number, before, links
-            voters = term.meta.members.voters
+        if self._decided_by != (state.term, before, links):
+            self._decided_by = state.term, before, links
+            voters = state.meta.members.voters
             excluded = excluded_nodes(links, self._host.node, voters, self._observers(), before.excluded)
-            if excluded != before.excluded and term.number >= before.age[0]:
-                self._obey(Verdict((term.number, before.age[1] + 1), excluded))
+            if excluded != before.excluded and state.term >= before.age[0]:
+                self._obey(Verdict((state.term, before.age[1] + 1), excluded))
         authority.cut_off = table.unheard_here() - self.verdict.excluded
-        members = term.meta.ledger.roster.members
+        members = state.meta.ledger.roster.members
         for report in (table.own, *table.reports.values()):
             if members.get(report.ended) == report.node:
                 _ = self._tasks.spawn(authority.leave(Leave(report.ended)))

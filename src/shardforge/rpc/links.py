@@ -63,7 +63,7 @@ class Links(Generic[M]):
 
     def send(self, incarnation: int, message: M) -> None:
         """Send a message. For this process that is a function call, unless earlier messages are queued."""
-        if incarnation == self._membership.start and self.delivery(incarnation) is None:
+        if incarnation == self._membership.incarnation and self.delivery(incarnation) is None:
             self._receive(incarnation, message)
         else:
             self.queue(incarnation, (message,))
@@ -118,7 +118,7 @@ class Links(Generic[M]):
             await retry(call, BACKOFF, when=any_error("a batch of messages is sent again"))
             link.sent += 1
             link.batches.popleft()[1].set_result(None)
-            if incarnation == self._membership.start:
+            if incarnation == self._membership.incarnation:
                 await yield_now()
         link.task = None
 

@@ -37,7 +37,7 @@ class Peers:
 
     def _roster_changed(self) -> None:
         roster = self.membership.roster
-        self.others.update({incarnation: None for incarnation in roster if incarnation != self.membership.start})
+        self.others.update({incarnation: None for incarnation in roster if incarnation != self.membership.incarnation})
         for incarnation in self.others:
             if incarnation not in roster and incarnation not in self._dying:
                 self._dying.add(incarnation)

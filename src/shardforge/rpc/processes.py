@@ -35,7 +35,7 @@ log = logging.getLogger("shardforge.cluster")
 class Process(Protocol):
     """This process, as a member of the roster."""
 
-    start: int
+    incarnation: int
     alive: bool
     calls: ProcessCalls
     listeners: list[Callable[[], None]]
@@ -95,7 +95,7 @@ class ProcessCalls(Caller):
 
     async def _on_call(self, method: Method[Any, Any], _node: NodeId, body: bytes) -> bytes:
         process, (sender, meant) = self._process, _HEAD.unpack_from(body)
-        if not await process.is_listed(sender) or not process.alive or meant not in (_WHICHEVER, process.start):
+        if not await process.is_listed(sender) or not process.alive or meant not in (_WHICHEVER, process.incarnation):
             raise ConsensusError("one of the two processes has ended")
         return packed(await self._handlers[method.name](sender, unpacked(body[_HEAD.size :], method.takes)))
 
@@ -106,8 +106,8 @@ class ProcessCalls(Caller):
         if node is None or (node == self._node and method.name not in self._handlers):
             raise ConsensusError("the process is not there")
         if node == self._node:
-            return cast("R", await self._handlers[method.name](process.start, argument))
-        body = _HEAD.pack(process.start, meant) + packed(argument)
+            return cast("R", await self._handlers[method.name](process.incarnation, argument))
+        body = _HEAD.pack(process.incarnation, meant) + packed(argument)
         sent = self._network.call(node, method.name, body, method.seconds)
         # The answer of a silent node is not waited for once its process is dead, or another one is the controller.
         ends = process.controller_listeners if meant == _WHICHEVER else process.listeners
@@ -138,7 +138,7 @@ class ProcessCalls(Caller):
     # ---- all other processes ---------------------------------------------------------------------
 
     def _others(self) -> list[int]:
-        return [one for one in self._process.roster if one != self._process.start]
+        return [one for one in self._process.roster if one != self._process.incarnation]
 
     async def gather(self, method: Method[A, R], argument: A) -> dict[int, R]:
         """Call them once, and return the results of those that answer; none while some may not know the method."""

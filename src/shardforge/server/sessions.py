@@ -131,7 +131,7 @@ class Sessions:
         self.instance = instance
         self._attach(instance)
         if self._siblings is not None and isinstance(instance.store, Store):
-            self._siblings.note_incarnation(instance.store.membership.start)
+            self._siblings.note_incarnation(instance.store.membership.incarnation)
         served, self._served = self._served, None
         if served is not None:
             served.set_result(None)

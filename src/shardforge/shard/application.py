@@ -325,8 +325,8 @@ class Application:
         self.batch.append(put_ledger(ledger))
 
     def _miss(self, command: Miss) -> Outcome:
-        ledger = self._present_ledger().joined(Ledger(missed=dict.fromkeys(command.starts, command.lock_epoch)))
-        missed = {start: lock_epoch for start, lock_epoch in ledger.missed.items() if start not in command.dead}
+        ledger = self._present_ledger().joined(Ledger(missed=dict.fromkeys(command.incarnations, command.lock_epoch)))
+        missed = {one: lock_epoch for one, lock_epoch in ledger.missed.items() if one not in command.dead}
         self._put_ledger(replace(ledger, missed=missed))
         return Outcome.APPLIED
 

@@ -283,7 +283,7 @@ class Miss(msgspec.Struct, frozen=True, array_like=True, tag=22):
     """Processes have missed a reclaim. What is noted of `dead` ones can go."""
 
     lock_epoch: Timestamp
-    starts: Sequence[int]
+    incarnations: Sequence[int]
     dead: Sequence[int]
 
 

@@ -15,11 +15,11 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
     version: int = 0
     members: dict[int, NodeId] = {}
     """The node of each incarnation."""
-    last_start: int = 0
+    last_incarnation: int = 0
 
-    def start_at(self, node: NodeId) -> int:
+    def incarnation_at(self, node: NodeId) -> int:
         """The incarnation of a node's process; 0 if it has none."""
-        return next((start for start, its in self.members.items() if its == node), 0)
+        return next((incarnation for incarnation, its in self.members.items() if its == node), 0)
 
 
 class Ledger(msgspec.Struct, frozen=True, array_like=True):
@@ -35,7 +35,8 @@ class Ledger(msgspec.Struct, frozen=True, array_like=True):
     def joined(self, other: Ledger) -> Ledger:
         """The ledger that promises no more than either."""
         missed = {
-            start: max(lock_epoch, self.missed.get(start, lock_epoch)) for start, lock_epoch in other.missed.items()
+            incarnation: max(lock_epoch, self.missed.get(incarnation, lock_epoch))
+            for incarnation, lock_epoch in other.missed.items()
         }
         return Ledger(max(self.collected, other.collected), self.missed | missed, self.roster)
 

@@ -28,7 +28,7 @@ from shardforge.shard.oracle.timekeeper import Timekeeper
 class Reclaimer(Protocol):
     """The transactions of this node's process, as leaders ask for them."""
 
-    def claims(self, start: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
+    def claims(self, incarnation: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
         """See `LOCK_RECLAIM`."""
         ...
 

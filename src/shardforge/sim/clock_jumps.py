@@ -62,6 +62,6 @@ class ClockJumps:
         if not all(node.running for node in self._nodes):
             return False
         services = [node.services for node in self._nodes]
-        terms = [term for one in services if (term := one.authority.term) is not None]
-        offsets = [term.time.steady_us() - self._world.time.now_us() for term in terms if term.is_dated]
+        states = [state for one in services if (state := one.authority.state) is not None]
+        offsets = [state.time.steady_us() - self._world.time.now_us() for state in states if state.is_dated]
         return bool(offsets) and max(map(abs, offsets + [one.timekeeper.offset_us for one in services])) < MARGIN_US / 4

@@ -98,7 +98,7 @@ class Coordinator:
         """The lone changes that have no answer yet. Their receipts have to stay."""
         self.records = SpentRecords(client)
         self.tasks = Tasks()
-        self._incarnation_bits = 0 if membership is None else membership.start << COUNTER_BITS
+        self._incarnation_bits = 0 if membership is None else membership.incarnation << COUNTER_BITS
         self._counter: int = oracle.last  # a meta shard that was salvaged may give an incarnation again
 
     def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:

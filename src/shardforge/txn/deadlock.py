@@ -94,7 +94,7 @@ class DeadlockSearch:
     async def _explore(self, waiters: list[TxnId]) -> list[tuple[int, Edge]]:
         """All waits that can be reached, each with its process."""
         edges: dict[tuple[int, TxnId, int], tuple[int, Edge]] = {}
-        questions = [(self._membership.start, waiter) for waiter in waiters]
+        questions = [(self._membership.incarnation, waiter) for waiter in waiters]
         asked: set[tuple[int, TxnId]] = set()
         while questions:
             asked.update(questions)
@@ -143,7 +143,7 @@ class DeadlockSearch:
         for blocker in blockers:
             homes = self._incarnations_at(node_of_session(-blocker)) if blocker < 0 else [incarnation_of(blocker)]
             found.onward.extend(
-                (incarnation, blocker) for incarnation in homes if incarnation != self._membership.start
+                (incarnation, blocker) for incarnation in homes if incarnation != self._membership.incarnation
             )
         return found
 

@@ -37,7 +37,7 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
     """
     oracle, node = services.oracle, services.host.node
     while True:
-        asked_ns, former = services.clock.monotonic_ns(), oracle.roster.start_at(node)
+        asked_ns, former = services.clock.monotonic_ns(), oracle.roster.incarnation_at(node)
         try:
             given = await oracle.ask(Join(node, former))
         except ConsensusError as error:
@@ -47,15 +47,15 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
         else:
             if given and given[0] in oracle.members:
                 return Membership(services, snapshots, given[0], asked_ns)
-        if oracle.roster.start_at(node) == former:  # it has learned nothing, and a local call never yields
+        if oracle.roster.incarnation_at(node) == former:  # it has learned nothing, and a local call never yields
             await services.clock.sleep(AGAIN_SECONDS)
 
 
 class Membership:
     """The place of this process on the roster, from `join` until it leaves or is declared dead."""
 
-    def __init__(self, services: ShardServices, snapshots: Snapshots, start: int, asked_ns: int) -> None:
-        self.start = start
+    def __init__(self, services: ShardServices, snapshots: Snapshots, incarnation: int, asked_ns: int) -> None:
+        self.incarnation = incarnation
         self.listeners: list[Callable[[], None]] = []
         """Each is called when the roster has changed."""
         self.alive = True
@@ -98,7 +98,7 @@ class Membership:
         self.check()
 
     def _on_roster(self) -> None:
-        if self.start not in self.roster:
+        if self.incarnation not in self.roster:
             self._end()
         for listener in list(self.listeners):
             listener()
@@ -115,7 +115,7 @@ class Membership:
         leave = leave and self.alive
         self._end()
         if leave:
-            await asyncio.wait({self._tasks.spawn(self._oracle.ask(Leave(self.start)))}, timeout=LEAVE_SECONDS)
+            await asyncio.wait({self._tasks.spawn(self._oracle.ask(Leave(self.incarnation)))}, timeout=LEAVE_SECONDS)
         await self._tasks.stop()
 
     # ---- the lease -------------------------------------------------------------------------------
@@ -150,7 +150,7 @@ class Membership:
         """Renew the lease, and learn the horizon. Raises 57P03."""
         oracle, asked_ns = self._oracle, self._now_ns()
         oldest = min(self._snapshots.oldest(oracle.last), oracle.awaited_from)
-        call = Renew(oracle.roster.version, self.start, oldest, oracle.timeline.newest)
+        call = Renew(oracle.roster.version, self.incarnation, oldest, oracle.timeline.newest)
         if await oracle.ask(call) and self.alive and self._renews:
             self._until_ns = max(self._until_ns, asked_ns + LEASE_NS)
             self._changed.send()

@@ -19,8 +19,8 @@ KEYS_A_PAGE: Final = 4_000
 class ReclaimedLocks:
     """See `Reclaimer`."""
 
-    def __init__(self, start: int, live: dict[TxnId, Transaction], lone: set[TxnId]) -> None:
-        self._start = start
+    def __init__(self, incarnation: int, live: dict[TxnId, Transaction], lone: set[TxnId]) -> None:
+        self._incarnation = incarnation
         self._live = live
         self._lone = lone
         self._begun: dict[ShardId, tuple[int, Iterator[tuple[Transaction, list[bytes]]]]] = {}
@@ -30,9 +30,9 @@ class ReclaimedLocks:
         """See `LIVING`."""
         return [txn for txn in txns if txn in self._live or txn in self._lone]
 
-    def claims(self, start: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
+    def claims(self, incarnation: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
         """See `LOCK_RECLAIM`. No lock in the shard is granted between two pages."""
-        if start != self._start:
+        if incarnation != self._incarnation:
             return [], False
         shard, span = location.descriptor.id, location.descriptor.span
         tenure, left = self._begun.pop(shard, (0, iter(()))) if page else (location.tenure, self._portions(span))
@@ -44,7 +44,7 @@ class ReclaimedLocks:
             if transaction.id in self._live:
                 held = [(key, transaction.locks.get(key)) for key in keys if span.start <= key < span.end]
                 locks = [(key, lock.strength, lock.version) for key, lock in held if lock is not None]
-                lock_epoch = transaction.row_locks.roll_in(span)
+                lock_epoch = transaction.row_locks.lock_epoch_in(span)
                 streaming = transaction.state is not TxnState.MARKING
                 claims.append(ReclaimedLock(transaction.id, lock_epoch, streaming, locks))
             looked += len(keys)

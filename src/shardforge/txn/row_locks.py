@@ -110,7 +110,7 @@ class RowLocks:
                 break
         return self.shards
 
-    def roll_in(self, span: Span) -> Timestamp:
+    def lock_epoch_in(self, span: Span) -> Timestamp:
         """The reclaim of its oldest lock in a span."""
         lock_epochs = [
             lock_epoch

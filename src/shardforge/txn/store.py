@@ -17,7 +17,7 @@ from shardforge.shard.services import ShardServices
 from shardforge.txn.commit_keys import CommitKeyCollector
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.history import History
-from shardforge.txn.feeds.protected_timestamps import Holds
+from shardforge.txn.feeds.protected_timestamps import ProtectedTimestamps
 from shardforge.txn.membership import Membership, join
 from shardforge.txn.reclaim import ReclaimedLocks
 from shardforge.txn.snapshots import Snapshots
@@ -48,15 +48,15 @@ class Store:
         )
         coordinator.frozen = self.host.frozen
         coordinator.watches = services.watches
-        self.holds = Holds(coordinator, services.clock)
-        self.history = History(coordinator, self.holds)
+        self.protected_timestamps = ProtectedTimestamps(coordinator, services.clock)
+        self.history = History(coordinator, self.protected_timestamps)
         self._tasks = Tasks()
         self._changed = Signal()
-        services.claimant = ReclaimedLocks(membership.start, coordinator.live, coordinator.lone)
+        services.claimant = ReclaimedLocks(membership.incarnation, coordinator.live, coordinator.lone)
         services.leaders.garbage.oldest_here = snapshots.oldest
         self.host.listen(self._on_change)
         _ = self._tasks.spawn(coordinator.records.run())
-        self.while_controller(self.holds.run)
+        self.while_controller(self.protected_timestamps.run)
         self.while_controller(CommitKeyCollector(coordinator, services.clock).run)
 
     @property

@@ -18,7 +18,7 @@ from tests.sim.seeds import assert_noticed
 
 NO_RECEIPT = Application._commit_each, "self.batch.append(command.receipt)", "pass"
 NOT_OVER = LoneChanges.conclude, "self._leader.receipts.answers[draft.txn] = answer", "pass"
-LIVING = "await self._living(start, txns)"
+LIVING = "await self._living(incarnation, txns)"
 
 MUTANTS = {
     "a copy is computed again": (

@@ -51,7 +51,7 @@ async def only_the_last_timestamp_tells_of_a_death(s: Stage) -> None:
     held = s.hold(Prewrite, to=3)
     await s.start(held, *s.both)
     news = s.cluster.hold(Renew, count=None)
-    await s.cluster[1].services.oracle.report_exit(s.cluster[CLIENT].store.membership.start)
+    await s.cluster[1].services.oracle.report_exit(s.cluster[CLIENT].store.membership.incarnation)
     held.release()
     await moment()
     news.release()

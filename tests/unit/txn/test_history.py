@@ -91,13 +91,13 @@ def test_changes_bring_an_older_state_up_to_date(every_change: bool) -> None:
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int, UNIQUE (v, id))")
         await run(session, f"INSERT INTO t SELECT i, i FROM generate_series(1, {ROWS}) i")
         state: State = {}
-        before = await store.holds.begin("now", 60)
+        before = await store.protected_timestamps.begin("now", 60)
         assert await read(store, state, Wanted(Timestamp(0), before, before)) == len(state)
         assert state == stored(store, before)
         for _ in range(4):
             if not every_change:
-                await store.holds.keep("last", before, 60, versions=False)
-                await store.holds.release("now")
+                await store.protected_timestamps.keep("last", before, 60, versions=False)
+                await store.protected_timestamps.release("now")
             for _ in range(60):
                 row = chance.randrange(ROWS)
                 match chance.randrange(3):
@@ -108,14 +108,14 @@ def test_changes_bring_an_older_state_up_to_date(every_change: bool) -> None:
                     case _:
                         await run(session, f"UPDATE t SET v = v + 1 WHERE id = {row}")
             await collected(store)
-            now = await store.holds.begin("next", 60)
+            now = await store.protected_timestamps.begin("next", 60)
             await run(session, "UPDATE t SET v = v - 1 WHERE id % 10 = 1")
             await collected(store)
             changes = await read(store, state, Wanted(before, before if every_change else now, now))
             assert 0 < changes < 500
             assert state == stored(store, now)
-            await store.holds.keep("now", now, 60, versions=True)
-            await store.holds.release("next")
+            await store.protected_timestamps.keep("now", now, 60, versions=True)
+            await store.protected_timestamps.release("next")
             before = now
 
     play(scenario)
@@ -127,7 +127,7 @@ def test_a_state_comes_with_every_change_since() -> None:
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
         await run(session, "INSERT INTO t SELECT i, 0 FROM generate_series(1, 100) i")
         await run(session, "UPDATE t SET v = 1")
-        since = await store.holds.begin("all", 60)
+        since = await store.protected_timestamps.begin("all", 60)
         moments = []
         for number in range(2, 6):
             await run(session, f"UPDATE t SET v = {number} WHERE id % {number} = 0")
@@ -155,9 +155,9 @@ def test_a_page_comes_in_time_where_nothing_has_changed(monkeypatch: pytest.Monk
         session = session_of(node)
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
         await run(session, "INSERT INTO t SELECT i, repeat('x', 100) FROM generate_series(1, 1000) i")
-        before = await store.holds.begin("a", 60)
+        before = await store.protected_timestamps.begin("a", 60)
         await run(session, "UPDATE t SET v = 'y' WHERE id = 999")
-        now = await store.holds.begin("b", 60)
+        now = await store.protected_timestamps.begin("b", 60)
         found, cursor, pages = 0, b"k", 0
         while cursor:
             page = await store.history.page(Wanted(before, now, now), cursor, 1 << 20)
@@ -170,12 +170,12 @@ def test_a_page_comes_in_time_where_nothing_has_changed(monkeypatch: pytest.Monk
 
 def test_what_is_not_kept_is_refused() -> None:
     async def scenario(node: Node, store: Store) -> None:
-        now = await store.holds.begin("a", 60)
-        await store.holds.release("a")
+        now = await store.protected_timestamps.begin("a", 60)
+        await store.protected_timestamps.release("a")
         with pytest.raises(QueryError, match="not kept"):
             await store.history.page(Wanted(Timestamp(0), now, now), b"", 1000)
         with pytest.raises(QueryError, match="not kept"):
-            await store.holds.keep("a", now, 60, versions=True)
+            await store.protected_timestamps.keep("a", now, 60, versions=True)
 
     play(scenario)
 
@@ -185,8 +185,8 @@ def test_remembered_deletions_go_when_no_backup_asks_for_them() -> None:
         session = session_of(node)
         await run(session, "CREATE TABLE t (id int PRIMARY KEY)")
         await run(session, f"INSERT INTO t SELECT generate_series(1, {ROWS})")
-        now = await store.holds.begin("a", 60)
-        await store.holds.keep("a", now, 60, versions=False)
+        now = await store.protected_timestamps.begin("a", 60)
+        await store.protected_timestamps.keep("a", now, 60, versions=False)
         await run(session, "DELETE FROM t")
         await collected(store)
 
@@ -196,7 +196,7 @@ def test_remembered_deletions_go_when_no_backup_asks_for_them() -> None:
 
         assert remembered() == ROWS
         assert not [key for key in stored(store, INFINITY) if key[:1] == b"h"]
-        await store.holds.release("a")
+        await store.protected_timestamps.release("a")
         await learned(store)
         for leader in store.services.leaders.led.values():
             await store.services.leaders.garbage.forget_deletions(leader)

@@ -122,7 +122,7 @@ class Views:
             raise QueryError("only superusers see backups", "42501")
         if not isinstance(store, Store):
             raise QueryError("this node reaches no majority", "57P03")
-        return [one._asdict() for one in backups_in(await store.holds.rows(), store.oracle.timeline)]
+        return [one._asdict() for one in backups_in(await store.protected_timestamps.rows(), store.oracle.timeline)]
 
     async def _as(self, visitor: Visitor, work: Callable[[Session], Awaitable[T]]) -> T:
         begin = partial(self._sessions.begin, visitor.instance, visitor.role, visitor.attempt, _SETTINGS)

@@ -240,7 +240,7 @@ class GarbageCollector:
         """Remove what a shard remembers of deletions that no backup asks for any more."""
         start, end = mvcc.deletions_span(*leader.descriptor.span.bounds)
         while leader.open and (found := list(islice(leader.engine.scan(start, end), KEYS_PER_COMMAND))):
-            horizon = self._oracle.horizon  # a hold that this node has not heard of yet begins after `oldest`
+            horizon = self._oracle.horizon  # a protection that is not known here yet begins after `oldest`
             keys = mvcc.forgotten_deletions(found, max(1, min(horizon.deletions_since or INFINITY, horizon.oldest)))
             if keys:
                 leader.defer(Collect(keys), _ignore)

@@ -236,9 +236,9 @@ class Leader(ShardReader):
 
     def stands(self, txn: TxnId, lock_epoch: int) -> bool:
         """Whether the transaction's process lives, and has answered every reclaim since that one (rules R4, R8)."""
-        start = incarnation_of(txn)
+        incarnation = incarnation_of(txn)
         missed: dict[int, Timestamp] = self.replica.ledger.missed
-        return start in self.oracle.members and lock_epoch >= missed.get(start, 0)
+        return incarnation in self.oracle.members and lock_epoch >= missed.get(incarnation, 0)
 
     def take(self, holder: Holder, key: bytes, strength: LockStrength, version: int) -> bool:
         """Lock a row if nobody is in the way."""

@@ -555,7 +555,7 @@ class Renew(Call["News"], frozen=True, tag=33):
     """Renews a process's lease, and says from which timestamp on it reads."""
 
     version: int
-    start: int
+    incarnation: int
     oldest: Timestamp
     segment: Timestamp = INFINITY
     """As in `Allocate`."""
@@ -564,7 +564,7 @@ class Renew(Call["News"], frozen=True, tag=33):
 class Leave(Call["News"], frozen=True, tag=34):
     """Says that a process has ended its sessions, or has exited."""
 
-    start: int
+    incarnation: int
 
 
 class News(Answer, frozen=True, tag=130):

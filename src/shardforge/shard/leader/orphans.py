@@ -62,15 +62,15 @@ class Orphans:
         urgent: set[int] = set()
         for txn, holder in leader.holders.items():
             holder.looks += 1
-            start = incarnation_of(txn)
+            incarnation = incarnation_of(txn)
             if holder.looks >= OLD_LOOKS and (contended or _is_awaited(leader, txn)):
-                urgent.add(start)
-            elif holder.looks % QUIET_LOOKS and start in leader.oracle.members:
+                urgent.add(incarnation)
+            elif holder.looks % QUIET_LOOKS and incarnation in leader.oracle.members:
                 continue
-            old.setdefault(start, []).append(txn)
-        for start, txns in old.items():
-            kind = "reclaim" if start in urgent else "question"
-            self._begin(kind, start, partial(self._ask, start, txns, urgent=start in urgent))
+            old.setdefault(incarnation, []).append(txn)
+        for incarnation, txns in old.items():
+            kind = "reclaim" if incarnation in urgent else "question"
+            self._begin(kind, incarnation, partial(self._ask, incarnation, txns, urgent=incarnation in urgent))
         self._settle_intents()
         if leader.receipts:
             self._begin("receipts", 0, self._sweep_receipts)
@@ -79,22 +79,22 @@ class Orphans:
         if max(len(leader.repeated), len(leader.ended)) > LATE_MAX:
             leader.leaders.renew(leader)
 
-    async def _living(self, start: int, txns: list[TxnId]) -> set[TxnId]:
-        node = self._leader.oracle.members.get(start)
+    async def _living(self, incarnation: int, txns: list[TxnId]) -> set[TxnId]:
+        node = self._leader.oracle.members.get(incarnation)
         living = [] if node is None else await self._leader.leaders.calls.to(node, LIVING, txns)
         return set(living)
 
-    async def _ask(self, start: int, txns: list[TxnId], *, urgent: bool) -> None:
+    async def _ask(self, incarnation: int, txns: list[TxnId], *, urgent: bool) -> None:
         leader = self._leader
         try:
-            living = await self._living(start, txns)
+            living = await self._living(incarnation, txns)
         except NetworkError:
             if not urgent or not any(txn in leader.holders for txn in txns):
                 raise
             lock_epoch = await leader.oracle.next()
-            await count_missed(leader, [start], lock_epoch)
+            await count_missed(leader, [incarnation], lock_epoch)
             leader.lock_epoch = max(leader.lock_epoch, lock_epoch)
-            txns, living = [txn for txn in leader.holders if incarnation_of(txn) == start], set()
+            txns, living = [txn for txn in leader.holders if incarnation_of(txn) == incarnation], set()
         gone = [txn for txn in txns if txn not in living and txn in leader.holders]
         leader.ended.update(gone)
         for txn in gone:
@@ -127,15 +127,15 @@ class Orphans:
         leader, receipts = self._leader, self._leader.receipts
         before = list(receipts.answers)
         await leader.leaders.clock.sleep(RECEIPTS_SECONDS)
-        for start, txns in groupby(sorted(receipts.answers.keys() & before), incarnation_of):
-            self._begin("answers", start, partial(self._confirm, start, list(txns)))
+        for incarnation, txns in groupby(sorted(receipts.answers.keys() & before), incarnation_of):
+            self._begin("answers", incarnation, partial(self._confirm, incarnation, list(txns)))
         if spent := receipts.take_spent():
             leader.defer(
                 Collect(spent), lambda outcome: receipts.spent.extend(() if outcome is Outcome.APPLIED else spent)
             )
 
-    async def _confirm(self, start: int, txns: list[TxnId]) -> None:
-        for txn in sorted(set(txns) - await self._living(start, txns)):
+    async def _confirm(self, incarnation: int, txns: list[TxnId]) -> None:
+        for txn in sorted(set(txns) - await self._living(incarnation, txns)):
             self._leader.receipts.confirm(txn)
 
     async def _forget_strays(self) -> None:
@@ -158,8 +158,8 @@ class Orphans:
             return True
         await leader.oracle.refresh()
         living: set[TxnId] = set()
-        for start, txns in groupby(sorted(anchors), incarnation_of):
-            living |= await self._living(start, list(txns))
+        for incarnation, txns in groupby(sorted(anchors), incarnation_of):
+            living |= await self._living(incarnation, list(txns))
         needed = living | await marked_in(leader.leaders.client, [(KEY_SPACE_START, KEY_SPACE_END)])
         forget_records(leader, ForgetRecords([record for record in anchors.items() if record[0] not in needed]))
         return not any(

@@ -70,18 +70,20 @@ async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
     leaders.client.learn(leader.location, LocalLeader(leader))
     # A process that joins from now on has no lock of an earlier leader: these grant none without their lease.
     members = leader.oracle.members
-    asked = {start: leader.tasks.spawn(_claims_of(leader, start, node)) for start, node in members.items()}
+    asked = {
+        incarnation: leader.tasks.spawn(_claims_of(leader, incarnation, node)) for incarnation, node in members.items()
+    }
     if asked:
         await asyncio.wait(asked.values(), timeout=FORMER_LEADER_SECONDS)
-        for start, task in asked.items():
-            if members[start] == former and not leader.replica.followers().get(members[start], 1):
+        for incarnation, task in asked.items():
+            if members[incarnation] == former and not leader.replica.followers().get(members[incarnation], 1):
                 task.cancel()
         await asyncio.wait(asked.values())
-    missed = [start for start, task in asked.items() if task.cancelled() or task.exception()]
+    missed = [incarnation for incarnation, task in asked.items() if task.cancelled() or task.exception()]
     if missed:
         await count_missed(leader, missed, leader.tenure)
-    for start, task in asked.items():
-        for claim in () if start in missed else task.result():
+    for incarnation, task in asked.items():
+        for claim in () if incarnation in missed else task.result():
             await _accept(leader, claim)
     leader.lock_epoch, leader.open = leader.tenure, True
     leader.changed.send()
@@ -114,11 +116,11 @@ def _awaited(leader: Leader) -> Iterator[None]:
         recovering.remove(location)
 
 
-async def _claims_of(leader: Leader, start: int, node: NodeId) -> list[ReclaimedLock]:
+async def _claims_of(leader: Leader, incarnation: int, node: NodeId) -> list[ReclaimedLock]:
     claims: list[ReclaimedLock] = []
     page, more = 0, True
     while more:
-        some, more = await leader.leaders.calls.to(node, LOCK_RECLAIM, (start, leader.location, page))
+        some, more = await leader.leaders.calls.to(node, LOCK_RECLAIM, (incarnation, leader.location, page))
         claims += some
         page += 1
         await yield_now()
@@ -145,12 +147,16 @@ async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
         await yield_now()
 
 
-async def count_missed(leader: Leader, starts: Sequence[int], lock_epoch: Timestamp) -> None:
+async def count_missed(leader: Leader, incarnations: Sequence[int], lock_epoch: Timestamp) -> None:
     """Write down that processes have lost the locks that they got before a timestamp."""
     members = leader.oracle.members
-    log.info("shard %d: nodes %s miss the reclaim", leader.replica.id, [members.get(start) for start in starts])
-    dead = [start for start in leader.replica.ledger.missed if start not in members]
+    log.info(
+        "shard %d: nodes %s miss the reclaim",
+        leader.replica.id,
+        [members.get(incarnation) for incarnation in incarnations],
+    )
+    dead = [incarnation for incarnation in leader.replica.ledger.missed if incarnation not in members]
     try:
-        await leader.log(Miss(lock_epoch, starts, dead))
+        await leader.log(Miss(lock_epoch, incarnations, dead))
     finally:  # the next leader may apply the entry
-        leader.leaders.locks_lost += len(starts)
+        leader.leaders.locks_lost += len(incarnations)

@@ -1,8 +1,8 @@
-"""A watch notes at a shard's leader which keys of some spans are committed, for a subscriber in any process.
+"""A watch notes at a shard's leader which keys of some spans are committed, for a watcher in any process.
 
-The subscriber pulls these *hints*. After a pull, the first new hint wakes it, so nobody polls. A watch ends with its
-tenure, when it has too many hints, and when its subscriber has gone. The next pull makes a new one, which says from
-which timestamp on it is complete. So a slow or lost subscriber costs writers nothing.
+The watcher pulls these *hints*. After a pull, the first new hint wakes it, so nobody polls. A watch ends with its
+tenure, when it has too many hints, and when its watcher has gone. The next pull makes a new one, which says from
+which timestamp on it is complete. So a slow or lost watcher costs writers nothing.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from shardforge.shard.leader.watch_messages import Pull, Pulled
 
 PAGE_HINTS = 5000
 CHECK_SECONDS: Final = 10.0
-"""So often a watch asks whether its subscriber in another process is still there."""
+"""So often a watch asks whether its watcher in another process is still there."""
 RETRY_SECONDS: Final = 0.5
 
 WAKE: Final = Method("shard.wake", tuple[int, bool, int], bool)
-"""Takes a subscriber, whether it has news, and its watch if that has overflowed. Gives whether it is still there."""
+"""Takes a watcher, whether it has news, and its watch if that has overflowed. Gives whether it is still there."""
 
 Hint: TypeAlias = tuple[Timestamp, bytes]
 
 log = logging.getLogger("shardforge.shard")
 
 
-class Subscriber(Protocol):
+class Watcher(Protocol):
     """The owner of watches, in its own process."""
 
     def wake(self, overflowed: int) -> None:
@@ -54,14 +54,14 @@ class Watch:
 
     def __init__(self, leader: Leader, number: int, call: Pull) -> None:
         self.number = number
-        self.owner = call.node, call.subscriber
+        self.owner = call.node, call.watcher
         self.floor = leader.oracle.last  # a leader hears of each timestamp before its listeners do
         self.hints: list[Hint] = []
         self.first = 0
         """So many hints were taken before these."""
         self.ended = False
         self.has_news = False
-        """Whether the subscriber has yet to be woken."""
+        """Whether the watcher has yet to be woken."""
         self.changed = Signal()
         self._armed = True
         self._leader = leader
@@ -92,13 +92,13 @@ class Watch:
         self.changed.send()
 
     def forget(self, taken: int) -> None:
-        """The subscriber has so many hints."""
+        """The watcher has so many hints."""
         if taken > self.first:
             del self.hints[: taken - self.first]
             self.first = taken
 
     def answer(self, call: Pull) -> Pulled:
-        """The first hints that the subscriber lacks."""
+        """The first hints that the watcher lacks."""
         if call.watch == self.number:
             self.forget(call.taken)
         self._armed = True
@@ -119,17 +119,17 @@ def _marks(leader: Leader, call: Pull) -> list[PendingCommit]:
     ]
 
 
-def watch_of(leader: Leader | LocalLeader, node: NodeId, subscriber: int) -> Watch | None:
-    """A subscriber's watch at a leader."""
+def watch_of(leader: Leader | LocalLeader, node: NodeId, watcher: int) -> Watch | None:
+    """A watcher's watch at a leader."""
     listeners = (leader.leader if isinstance(leader, LocalLeader) else leader).listeners
-    return next((one for one in listeners if isinstance(one, Watch) and one.owner == (node, subscriber)), None)
+    return next((one for one in listeners if isinstance(one, Watch) and one.owner == (node, watcher)), None)
 
 
 class Watches:
-    """Answers pulls at one node's leaders, and wakes that node's subscribers."""
+    """Answers pulls at one node's leaders, and wakes that node's watchers."""
 
     def __init__(self, leaders: Leaders) -> None:
-        self.subscribers: dict[int, Subscriber] = {}
+        self.watchers: dict[int, Watcher] = {}
         self._leaders = leaders
         self._node = leaders.host.node
         self._numbers = count(leaders.clock.wall_us() + 1)  # watches of the node's last run may still be there
@@ -137,28 +137,28 @@ class Watches:
         leaders.calls.answer(WAKE, self._on_wake)
         leaders.client.listeners.append(self._on_map)
 
-    def subscribe(self, subscriber: Subscriber) -> int:
-        """The number by which a new subscriber pulls."""
+    def register(self, watcher: Watcher) -> int:
+        """The number by which a new watcher pulls."""
         number = next(self._numbers)
-        self.subscribers[number] = subscriber
+        self.watchers[number] = watcher
         return number
 
-    def unsubscribe(self, number: int) -> None:
-        """End a subscriber's watches here. Those at other nodes find out by themselves."""
-        del self.subscribers[number]
+    def unregister(self, number: int) -> None:
+        """End a watcher's watches here. Those at other nodes find out by themselves."""
+        del self.watchers[number]
         for leader in self._leaders.led.values():
             if (watch := watch_of(leader, self._node, number)) is not None:
                 watch.end()
 
     def _on_map(self) -> None:
-        for subscriber in self.subscribers.values():
-            subscriber.shards_changed()
+        for watcher in self.watchers.values():
+            watcher.shards_changed()
 
     async def _on_wake(self, call: tuple[int, bool, int]) -> bool:
-        subscriber = self.subscribers.get(call[0])
-        if subscriber is not None and call[1]:
-            subscriber.wake(call[2])
-        return subscriber is not None
+        watcher = self.watchers.get(call[0])
+        if watcher is not None and call[1]:
+            watcher.wake(call[2])
+        return watcher is not None
 
     async def _on_pull(self, leader: Leader, call: Pull) -> Pulled:
         leader.oracle.hear(call.timestamp)  # marks that are set from now on are later
@@ -166,7 +166,7 @@ class Watches:
             while leader.pending.commits.get(commit.txn) is commit and commit.hides_from(call.timestamp):
                 await leader.wait_for(commit)
         leader.check()
-        watch = watch_of(leader, call.node, call.subscriber)
+        watch = watch_of(leader, call.node, call.watcher)
         if watch is None:
             watch = Watch(leader, next(self._numbers), call)
             leader.listeners.append(watch)
@@ -174,7 +174,7 @@ class Watches:
         return watch.answer(call)
 
     async def _attend(self, watch: Watch) -> None:
-        """Wake a watch's subscriber, for as long as both are there."""
+        """Wake a watch's owner, for as long as both are there."""
         leaders, (node, number), there = self._leaders, watch.owner, True
         while there and (watch.has_news or not watch.ended):
             if not watch.has_news:

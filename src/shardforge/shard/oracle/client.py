@@ -76,7 +76,7 @@ class Oracle:
     @property
     def full(self) -> str:
         """See `Horizon`."""
-        return self.horizon.full if self._authority.term is None else self._authority.full
+        return self.horizon.full if self._authority.state is None else self._authority.full
 
     @property
     def awaited_from(self) -> Timestamp:
@@ -114,8 +114,8 @@ class Oracle:
             self.last = Timestamp(timestamp)
 
     def _learn(self, roster: Roster) -> None:
-        term = self._authority.term
-        salvaged = term is not None and term.meta.only_copy and roster is term.meta.ledger.roster
+        state = self._authority.state
+        salvaged = state is not None and state.meta.only_copy and roster is state.meta.ledger.roster
         if roster.version > self.roster.version or (salvaged and roster != self.roster):
             self.roster, self.members = roster, roster.members
             for listener in list(self.listeners):
@@ -128,7 +128,7 @@ class Oracle:
         return news.numbers
 
     async def _news(self, call: Call[News]) -> News:
-        if self._authority.term is not None and isinstance(call, Allocate):  # the meta shard's tenure begins with one
+        if self._authority.state is not None and isinstance(call, Allocate):  # the meta shard's tenure begins with one
             with suppress(MovedError):
                 drawn = self._authority.draw(call)
                 return drawn if isinstance(drawn, News) else await drawn
@@ -199,7 +199,7 @@ class Oracle:
         reply = partial(self._answered, request)
         if self._stopped:
             reply(ConsensusError("the node is stopping"))
-        elif self._authority.term is None:
+        elif self._authority.state is None:
             request.awaited = self._client.router.shard_of(META_START).call(call, reply)
         else:  # this process waits for its own lease, or for the next window
             later: Later[News] = Later()
@@ -243,6 +243,6 @@ class Oracle:
         """Draw a timestamp above one that was reserved; INFINITY stands for any."""
         return Timestamp((await self.ask(self._draw(1, reserved)))[0])
 
-    async def report_exit(self, start: int) -> None:
+    async def report_exit(self, incarnation: int) -> None:
         """Have a process declared dead at once. Requires: it has exited."""
-        await self.ask(Leave(start))
+        await self.ask(Leave(incarnation))

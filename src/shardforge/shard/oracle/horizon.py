@@ -43,7 +43,7 @@ class Horizon(msgspec.Struct, frozen=True, array_like=True):
     """Which disks are so full that only deletes go on."""
 
 
-def holds_in(meta: Reader) -> list[ProtectedTimestamp]:
+def protected_in(meta: Reader) -> list[ProtectedTimestamp]:
     """The protected timestamps in the meta shard's engine."""
     return [
         decode_protected(value)

@@ -20,7 +20,7 @@ from shardforge.ports import Clock
 from shardforge.rpc.calls import Calls, Method
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.host import Host
-from shardforge.shard.oracle.authority import Authority, Term
+from shardforge.shard.oracle.authority import Authority, ControllerState
 from shardforge.shard.oracle.clocks import (
     TOLERANCE_US,
     Reading,
@@ -133,17 +133,17 @@ class Timekeeper:
         """Compare clocks whenever this node leads the meta shard, until cancelled."""
         authority = self._authority
         while True:
-            term = authority.term
-            if term is None:
+            state = authority.state
+            if state is None:
                 self.offsets, self._verdicts, self._waiting_since_ns = {}, {}, None
                 if not await authority.time_wanted.wait(ROUND_SECONDS):
                     self._hand_overs = 0
-            elif pause := await self._compare(term):
+            elif pause := await self._compare(state):
                 await authority.time_wanted.wait(pause)
 
-    async def _compare(self, term: Term) -> float:
+    async def _compare(self, state: ControllerState) -> float:
         """Make one round, and return the seconds until the next."""
-        here, members = self._host.node, term.meta.members
+        here, members = self._host.node, state.meta.members
         voters, others = [here], []
         if self._host.gate.allows(READ_CLOCK.since):
             voters = [NodeId(node) for node in members.voters]
@@ -153,27 +153,27 @@ class Timekeeper:
         verdicts, self._verdicts = self._verdicts, {}
         asking = {self._tasks.spawn(self._ask(node, verdicts.get(node), heard)) for node in others}
         readings = self._readings(heard, jurors)
-        while asking and (term.time.usable or not _is_settled(readings.values(), len(jurors))):
+        while asking and (state.time.usable or not _is_settled(readings.values(), len(jurors))):
             _, asking = await asyncio.wait(asking, return_when=asyncio.FIRST_COMPLETED)
             readings = self._readings(heard, jurors)
-        if term is not self._authority.term:
+        if state is not self._authority.state:
             return 0.0
-        running_us = term.time.base_us
+        running_us = state.time.base_us
         if 2 * sum(node in readings for node in voters) <= len(voters):
-            if term.time.usable:
+            if state.time.usable:
                 return ROUND_SECONDS
             if not self._has_waited_long():
                 return AGAIN_SECONDS
             running_us = self._right_base_us
         self._waiting_since_ns = None
-        right = reference(readings.values(), len(jurors), running_us, self._recorded_us(term))
+        right = reference(readings.values(), len(jurors), running_us, self._recorded_us(state))
         is_right = agree(readings[here], right)
-        base_us = readings[here].low_us if is_right else _borrowed_base(right, term.time.base_us)
+        base_us = readings[here].low_us if is_right else _borrowed_base(right, state.time.base_us)
         self._judge(heard, base_us, others)
         heirs = [node for node in voters if node in readings and agree(readings[node], right)]
-        if not is_right and self._hand_over(term, [node for node in heirs if node not in self._authority.excluded]):
+        if not is_right and self._hand_over(state, [node for node in heirs if node not in self._authority.excluded]):
             return HAND_OVER_SECONDS
-        self._authority.set_time(term, base_us, borrowed=not is_right)
+        self._authority.set_time(state, base_us, borrowed=not is_right)
         return AGAIN_SECONDS if asking else ROUND_SECONDS
 
     def _has_waited_long(self) -> bool:
@@ -196,9 +196,9 @@ class Timekeeper:
         readings = {node: one.reading for node, one in heard.items() if node in jurors}
         return readings | {self._host.node: Reading(base_us, base_us, self._is_steady)}
 
-    def _recorded_us(self, term: Term) -> int:
+    def _recorded_us(self, state: ControllerState) -> int:
         """See `reference`. The window is ahead of the time at which it was recorded."""
-        recorded_us = term.timeline.time_of(term.timestamps.window) - SLOWNESS * WINDOW_US
+        recorded_us = state.timeline.time_of(state.timestamps.window) - SLOWNESS * WINDOW_US
         return recorded_us - self._clock.monotonic_ns() // 1000
 
     def _judge(self, heard: Mapping[NodeId, _Heard], base_us: int, others: Collection[NodeId]) -> None:
@@ -214,7 +214,7 @@ class Timekeeper:
             offsets[node], self._verdicts[node] = offset, its_base_us - offset
         self.offsets = offsets | {self._host.node: self.offset_us}
 
-    def _hand_over(self, term: Term, heirs: Sequence[NodeId]) -> bool:
+    def _hand_over(self, state: ControllerState, heirs: Sequence[NodeId]) -> bool:
         """Give no timestamps, and let another voter lead; False if that has no prospect."""
         now_ns = self._clock.monotonic_ns()
         if not heirs or (self._hand_overs >= HAND_OVERS_MAX and now_ns - self._handed_over_ns < STAY_NS):
@@ -222,8 +222,8 @@ class Timekeeper:
         heir = heirs[self._hand_overs % len(heirs)]
         self._hand_overs, self._handed_over_ns = self._hand_overs + 1, now_ns
         log.warning("node %d is to be the controller, because the clock of this node is wrong", heir)
-        term.time.usable = False
-        term.meta.hand_over(heir)
+        state.time.usable = False
+        state.meta.hand_over(heir)
         return True
 
 

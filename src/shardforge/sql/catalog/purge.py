@@ -63,7 +63,7 @@ class Purger:
         store.membership.calls.answer(BUILDING, self._building)
         store.membership.calls.answer(WANTED, lambda _sender, _: self._want())
         store.while_controller(self._want)
-        store.holds.ended.append(self._wanted.set)
+        store.protected_timestamps.ended.append(self._wanted.set)
         catalog.listeners.append(self._installed)
         catalog.peers.on_death.append(lambda _dead: self._wanted.set())
 
@@ -112,7 +112,7 @@ class Purger:
             return 0
         spared.update(*(await peers.ask(BUILDING, None)).values())
         await peers.clock.sleep(pause_seconds)
-        held_from, removed = await self._store.holds.oldest(INFINITY), 0
+        held_from, removed = await self._store.protected_timestamps.oldest(INFINITY), 0
         for key, dropped in markers:
             if key in spared:
                 self._wanted.set()

@@ -288,7 +288,7 @@ class CatalogStore:
         if found is None or isinstance(found, (Role, Database)):
             return False
         schema = found if isinstance(found, Schema) else catalog.schema_by_id(found.schema_id)
-        return schema is not None and schema.temporary_start == self.peers.membership.start
+        return schema is not None and schema.temporary_start == self.peers.membership.incarnation
 
     # ---- the log ---------------------------------------------------------------------------------
 

@@ -221,7 +221,7 @@ async def temporary_schema(ddl: Ddl) -> Schema:
             name=name,
             database_id=ddl.database_id,
             temporary_session=ddl.ctx.session_id,
-            temporary_start=ddl.store.peers.membership.start,
+            temporary_start=ddl.store.peers.membership.incarnation,
         )
         await ddl.put(schema)
     return schema

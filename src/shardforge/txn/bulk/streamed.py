@@ -91,7 +91,7 @@ class Streamed:
         self, transaction: Transaction, shard: Shard, start: bytes, end: bytes, *, reverse: bool
     ) -> Intents:
         """Its intents in the first part of a shard's span. Raises: as `Shard.ask`."""
-        lock_epoch = transaction.row_locks.roll_in(shard.descriptor.span)
+        lock_epoch = transaction.row_locks.lock_epoch_in(shard.descriptor.span)
         found: Intents = await shard.ask(IntentsIn(transaction.id, lock_epoch, start, end, reverse))
         return found
 

@@ -87,11 +87,11 @@ class ChangeWatcher:
         """The last watch that was heard to have overflowed."""
         assert coordinator.watches is not None, "stale reads see no changes"
         self._watches = coordinator.watches
-        self._number = self._watches.subscribe(self)
+        self._number = self._watches.register(self)
 
     def close(self) -> None:
         """End the watches."""
-        self._watches.unsubscribe(self._number)
+        self._watches.unregister(self._number)
 
     def wake(self, overflowed: int) -> None:
         """A watch has news, or has ended with too many hints."""

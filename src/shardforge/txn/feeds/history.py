@@ -21,7 +21,7 @@ from shardforge.shard.leader.messages import Close, Describe, MovedError, Portio
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.feeds.protected_timestamps import Holds, keeps
+from shardforge.txn.feeds.protected_timestamps import ProtectedTimestamps, keeps
 
 PAIRS_A_TURN: Final = 1000
 """About a millisecond of the event loop."""
@@ -51,7 +51,7 @@ class Page(NamedTuple):
 class History:
     """The history of a running store."""
 
-    def __init__(self, coordinator: Coordinator, protected: Holds) -> None:
+    def __init__(self, coordinator: Coordinator, protected: ProtectedTimestamps) -> None:
         self._coordinator = coordinator
         self._protected = protected
         self._applied = Timestamp(0)

@@ -43,7 +43,7 @@ log = logging.getLogger("shardforge.garbage")
 Rows = dict[str, ProtectedTimestamp]
 
 
-class Holds:
+class ProtectedTimestamps:
     """The protected timestamps of the cluster."""
 
     def __init__(self, coordinator: Coordinator, clock: Clock) -> None:

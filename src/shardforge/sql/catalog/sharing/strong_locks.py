@@ -138,7 +138,9 @@ class StrongLocks:
             if not all(answers.values()):
                 break
             await self._catalog.catch_up()  # earlier holders may have committed what has not been announced yet
-            if all(incarnation in answers or incarnation == membership.start for incarnation in membership.roster):
+            if all(
+                incarnation in answers or incarnation == membership.incarnation for incarnation in membership.roster
+            ):
                 return self._locks.take(waiter)
         return False
 

@@ -140,7 +140,7 @@ class AdvisoryClient:
         """Keep the lock table, for one period as the controller."""
         assert self._links is not None, "a client with a store has links"
         membership, changed = store.membership, asyncio.Event()
-        table = self.table = AdvisoryTable(store.controls, membership.start, self.waits, self._links.send)
+        table = self.table = AdvisoryTable(store.controls, membership.incarnation, self.waits, self._links.send)
         membership.listeners.append(changed.set)
         try:
             while True:

@@ -116,7 +116,7 @@ class ClusterChannels(Channels):
         if not all(peer.left for peer in gone):
             self._end_listeners()
         for incarnation in roster:
-            if incarnation not in self._peers and incarnation != self._membership.start:
+            if incarnation not in self._peers and incarnation != self._membership.incarnation:
                 self._peers[incarnation] = _Peer()
                 self._links.send(incarnation, Listens(list(self._listeners), on=True))
 
