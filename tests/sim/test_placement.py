@@ -80,7 +80,7 @@ def test_the_only_shard_follows_the_controller() -> None:
 
 @pytest.mark.interpreted
 def test_a_busy_leader_gives_half_away_until_the_load_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(splits, "FIRST_BUSY_LOOKS", 2)
+    monkeypatch.setattr(splits, "FIRST_BUSY_TICKS", 2)
 
     async def scene(cluster: Cluster) -> None:
         client = await filled(cluster, 2)

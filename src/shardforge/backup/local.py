@@ -47,7 +47,7 @@ RESTORE_SECONDS: Final = 3600.0
 """How long what was restored stays without more coming."""
 NOTED_SECONDS: Final = 3.0
 """How often it is written down how far a restore is."""
-LOOK_SECONDS: Final = 30.0
+TICK_SECONDS: Final = 30.0
 FINISHED_NOTICE: Final = (
     "the same restore was finished before: nothing is done now. Drop what it made to restore again."
 )
@@ -274,7 +274,7 @@ class LocalCluster:
         """At the controller: remove what restores have left that nobody goes on with; until cancelled."""
         clock = self._instance.clock
         while True:
-            await clock.sleep(LOOK_SECONDS)
+            await clock.sleep(TICK_SECONDS)
             try:
                 for name, state in (await self._states()).items():
                     if self._coordinator.oracle.has_expired(state.renewed, state.expires_us):

@@ -56,7 +56,7 @@ class Health:
         self._stuck: dict[tuple[ShardId, NodeId], _Awaited] = {}
         """The replicas whose logs have more than they have applied, and since when they stand at that entry."""
 
-    def look(self, groups: Mapping[ShardId, GroupState], alive: Collection[NodeId], now: float) -> list[str]:
+    def tick(self, groups: Mapping[ShardId, GroupState], alive: Collection[NodeId], now: float) -> list[str]:
         """Look at every replica; what has changed since the last time, in words."""
         self.working = {
             shard: {node for node, replica in group.replicas.items() if node in alive and not replica.failure}

@@ -92,7 +92,7 @@ class Operations:
                 return self._own_status(None)
             return completed_status(json.loads(answer))
         controller = self._controller()
-        return self._own_status(controller_node, None if controller is None else await controller.look_now())
+        return self._own_status(controller_node, None if controller is None else await controller.tick_now())
 
     async def status_for_stranger(self, standing: Standing, _body: bytes) -> bytes:
         """The status document for a command. Only an operator sees keys of rows."""

@@ -39,11 +39,11 @@ from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.store import Store
 
 RETRY_SECONDS: Final = 1.0
-LOOK_SECONDS: Final = 0.5
-"""How often the lease is looked at. Looks are counted rather than seconds, so a pause of this process counts once."""
-STANDBY_LOOKS: Final = 2
-"""After so many looks without a lease, new clients get stale reads."""
-CUT_OFF_LOOKS: Final = 14
+TICK_SECONDS: Final = 0.5
+"""How often the lease is looked at. Ticks are counted rather than seconds, so a pause of this process counts once."""
+STANDBY_TICKS: Final = 2
+"""After so many ticks without a lease, new clients get stale reads."""
+CUT_OFF_TICKS: Final = 14
 """After so many, the sessions end, so that their clients turn to another node."""
 
 log = logging.getLogger("shardforge.node")
@@ -187,7 +187,7 @@ class Lifecycle:
         while self._links.excluded:
             self._links.note_end(self.services.oracle.roster.incarnation_at(self._host.node))
             self.stale_reads.stand_by()  # in case it loses its other links too
-            await self._links.changed.wait(LOOK_SECONDS)
+            await self._links.changed.wait(TICK_SECONDS)
         self._links.note_end(0)
 
     async def _begin_unless_excluded(self) -> Incarnation | None:
@@ -214,20 +214,20 @@ class Lifecycle:
 
     async def _watch(self, store: Store) -> str:
         """Return why the incarnation is over. Meanwhile this node stands by whenever it has no lease."""
-        membership, looks = store.membership, 0
+        membership, ticks = store.membership, 0
         while not membership.ended.done():
             if self._links.excluded:
                 membership.give_up_lease()
                 self._links.note_end(membership.incarnation)
                 return self._links.refusal() or "this node is excluded from the cluster"
-            looks = 0 if membership.held() else looks + 1
-            if not looks:
+            ticks = 0 if membership.held() else ticks + 1
+            if not ticks:
                 await self.stale_reads.end_standby()
-            elif looks >= CUT_OFF_LOOKS:
+            elif ticks >= CUT_OFF_TICKS:
                 return "this node cannot reach a majority of the cluster"
-            elif looks >= STANDBY_LOOKS:
+            elif ticks >= STANDBY_TICKS:
                 self.stale_reads.stand_by()
-            await asyncio.wait([membership.ended], timeout=LOOK_SECONDS)
+            await asyncio.wait([membership.ended], timeout=TICK_SECONDS)
         return "the other nodes took this one for lost"
 
     async def _end(self, why: str) -> None:

@@ -16,7 +16,7 @@ from shardforge.shard.host import Host
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.space import Disk, Pressure, Space
 
-LOOK_SECONDS = 1.0
+TICK_SECONDS = 1.0
 HURRY_SECONDS = 0.2
 """The interval between checks while there is little room."""
 CLEAN_SECONDS = 2.0
@@ -60,7 +60,7 @@ class DiskWatch:
 
     async def _run(self) -> None:
         while True:
-            await self._clock.sleep(HURRY_SECONDS if self._host.space.pressure else LOOK_SECONDS)
+            await self._clock.sleep(HURRY_SECONDS if self._host.space.pressure else TICK_SECONDS)
             try:
                 await self.look()
                 await self._clean()
@@ -104,7 +104,7 @@ class DiskWatch:
             await self._blocking.run(self._directory.forget_damaged)
         for replica in host.replicas:
             if host.find(replica.id) is replica and replica.is_whole:
-                await replica.compactions.look(lacks_space=host.lacks_space())
+                await replica.compactions.tick(lacks_space=host.lacks_space())
                 if shrinks:
                     await replica.flush(shrink=True)
 

@@ -12,7 +12,7 @@ from shardforge.shard.host import Host
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 
-LOOK_SECONDS = 1.0
+TICK_SECONDS = 1.0
 
 log = logging.getLogger("shardforge.node")
 error_log = logging.getLogger("shardforge.error")
@@ -27,7 +27,7 @@ async def tell_unreadable(host: Host, instance: Instance, clock: Clock) -> None:
             for line in await unreadable(instance):
                 for logger in (log, error_log):
                     logger.error("%s", line)
-        await clock.sleep(LOOK_SECONDS)
+        await clock.sleep(TICK_SECONDS)
 
 
 async def unreadable(instance: Instance) -> list[str]:

@@ -38,7 +38,7 @@ from shardforge.txn.store import Store
 
 SERVING_SECONDS = 10.0
 """How long a client that connects waits for this node to serve."""
-LEASE_LOOK_SECONDS = 0.1
+LEASE_TICK_SECONDS = 0.1
 """How often it looks meanwhile whether a lapsed lease has been renewed."""
 
 _STANDBY = {
@@ -179,7 +179,7 @@ class Sessions:
                 raise _nobody_serves()
             if self._served is None:
                 self._served = loop.create_future()
-            await asyncio.wait([self._served], timeout=min(LEASE_LOOK_SECONDS, deadline - loop.time()))
+            await asyncio.wait([self._served], timeout=min(LEASE_TICK_SECONDS, deadline - loop.time()))
 
     # ---- beginning -------------------------------------------------------------------------------
 

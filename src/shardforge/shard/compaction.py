@@ -76,7 +76,7 @@ class Compactor:
         self._removed += len(keys)
         self._removed_spans[kind] = min(low, *keys), max(high, *keys)
 
-    async def look(self, *, lacks_space: bool) -> None:
+    async def tick(self, *, lacks_space: bool) -> None:
         """Ask for the compactions that are due by now. Raises DatabaseError."""
         if not self._looked:
             self._looked = True

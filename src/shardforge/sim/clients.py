@@ -20,7 +20,7 @@ from shardforge.sql.session.session import Session
 T = TypeVar("T")
 
 TIMEOUT_SECONDS = 3.0
-LOOK_SECONDS = 0.05
+TICK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
 """How long a client waits for a node that stands still, before it tries another."""
 EXCUSE_SECONDS = 1.0
@@ -255,7 +255,7 @@ class Client:
                         await self._world.while_paused(node.id)
                 if not self._world.paused(node.id) and (node.standby if standby else node.instance):
                     return node
-            await asyncio.sleep(self.random.uniform(0, LOOK_SECONDS))
+            await asyncio.sleep(self.random.uniform(0, TICK_SECONDS))
         return None
 
 

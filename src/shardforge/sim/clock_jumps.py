@@ -16,7 +16,7 @@ SMALL_JUMPS_US = (100_000, 400_000, 3_000_000)
 ONE_CLOCK = 0.7
 TOGETHER = 0.6
 """How often several clocks jump by the same amount."""
-LOOK_SECONDS = 0.1
+TICK_SECONDS = 0.1
 
 
 class ClockJumps:
@@ -55,7 +55,7 @@ class ClockJumps:
     async def _recover(self) -> None:
         """Wait until every node knows that its clock is right, and the controller goes by the true time."""
         while not self._knows_the_time():  # noqa: ASYNC110 - several nodes, looked at from outside
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(TICK_SECONDS)
         self._world.time.recover()
 
     def _knows_the_time(self) -> bool:

@@ -24,7 +24,7 @@ ANSWER_SECONDS: Final = 1.5
 STEADY_SECONDS: Final = 4.0
 RETURN_SECONDS: Final = PROBATION_ROUNDS_MAX * ROUND_SECONDS + PROGRESS_SECONDS
 SETTLE_SECONDS: Final = 3.0
-LOOK_SECONDS: Final = 0.1
+TICK_SECONDS: Final = 0.1
 CUTS_MAX: Final = 6
 RESTARTS: Final = 0.3
 ROWS: Final = 16
@@ -119,10 +119,10 @@ class CutTrials:
             await self._trial()
 
     async def _all_serve(self) -> bool:
-        for _ in range(round(RETURN_SECONDS / LOOK_SECONDS)):
+        for _ in range(round(RETURN_SECONDS / TICK_SECONDS)):
             if all(node.serves for node in self._nodes):
                 return True
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(TICK_SECONDS)
         self.violations.append("a node is not let back after its links have healed")
         return False
 

@@ -39,7 +39,7 @@ FOUND_BY_A_START = 0.5
 LAG_SECONDS_MAX = 6.0
 """How long a node is cut off, at most, until the others' logs have gone on without it."""
 TRANSFER_SECONDS_MAX = 3.0
-LOOK_SECONDS = 0.002
+TICK_SECONDS = 0.002
 
 
 class Faults:
@@ -356,7 +356,7 @@ async def _until(holds: Callable[[], bool], seconds: float) -> None:
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds
     while loop.time() < end and not holds():  # noqa: ASYNC110 - several nodes, looked at from outside
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(TICK_SECONDS)
 
 
 def _left_behind(node: SimNode, others: Sequence[SimNode]) -> bool:

@@ -26,7 +26,7 @@ ACCOUNTS = 1_000_000
 CLIENTS = 2
 """Each node has so many, and they do not think between their transactions."""
 PHASE_SECONDS = 0.5
-LOOK_SECONDS = 0.1
+TICK_SECONDS = 0.1
 _READ = "SELECT balance FROM account WHERE id = $1::int"
 _ADD = """INSERT INTO account VALUES ($1::int, $2::int)
     ON CONFLICT (id) DO UPDATE SET balance = account.balance + excluded.balance"""
@@ -129,7 +129,7 @@ class _Measurement:
         for node in self._nodes:
             node.start()
         while not all(node.serves for node in self._nodes):  # noqa: ASYNC110 - several nodes, looked at from outside
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(TICK_SECONDS)
         session = self._nodes[0].session()
         await session.execute("CREATE TABLE account (id int PRIMARY KEY, balance int) WITH (shard_key = 'id')")
         await session.close()

@@ -38,7 +38,7 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
         shards.setdefault(shard_of(key), []).append(key)
     places: list[tuple[LocalLeader, list[bytes]]] = []
     for shard, wanted in shards.items():
-        if shard.local is None or not transaction.row_locks.enters_here(transaction, shard):
+        if shard.local is None or not transaction.row_locks.try_enter(transaction, shard):
             return False
         since = shard.local.vacant_since(wanted)
         if since is None or (since > transaction.snapshot and transaction.isolation is not Isolation.READ_COMMITTED):
@@ -68,7 +68,7 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
     Raises: as `Transaction.lock`.
     """
     before, whole = transaction.locks.get(key), LockStrength.UPDATE
-    locked = transaction.lock_at_once(key, whole, WaitPolicy.BLOCK)
+    locked = transaction.try_lock_row(key, whole, WaitPolicy.BLOCK)
     if locked is None:
         only_read = existing is LockStrength.KEY_SHARE and before is None
         locked = await transaction.lock_in_turn(key, whole, WaitPolicy.PROPOSE if only_read else WaitPolicy.SKIP)

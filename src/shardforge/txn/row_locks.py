@@ -137,7 +137,7 @@ class RowLocks:
 
     # ---- taking ----------------------------------------------------------------------------------
 
-    def enters_here(self, transaction: Transaction, shard: Shard) -> bool:
+    def try_enter(self, transaction: Transaction, shard: Shard) -> bool:
         """Enter a shard whose leader is in this process, if that can lock without a call."""
         lock_epoch = None if shard.local is None or self._returned else shard.local.lock_epoch
         if lock_epoch is not None:

@@ -59,7 +59,7 @@ async def keep_referenced(transaction: Transaction, keys: Collection[bytes]) -> 
     for key in each(keys):
         if is_kept(transaction, key) or transaction.has_changed(key):
             continue
-        lock = transaction.lock_at_once(key, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
+        lock = transaction.try_lock_row(key, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
         if lock is None or lock.value is None:
             break
         locks.referenced.add(key)

@@ -45,7 +45,7 @@ _MANY = 64
 _OF_ROWS: Final = ("21", "22", "23", "44", "P0")
 """The classes of errors that depend on the rows which a transaction has seen."""
 _WRITE_STRENGTH = LockStrength.NO_KEY_UPDATE
-_PATIENCE: Final = {
+_WAIT_POLICIES: Final = {
     WaitPolicy.BLOCK: LockWaitPolicy.ALWAYS,
     WaitPolicy.ERROR: LockWaitPolicy.NEVER,
     WaitPolicy.SKIP: LockWaitPolicy.NEVER,
@@ -285,7 +285,7 @@ class Transaction(Reader):
                 result.append(await lock_proposed(self, key, strength))
             else:
                 result.append(
-                    self.lock_at_once(key, strength, policy) or await self.lock_in_turn(key, strength, policy)
+                    self.try_lock_row(key, strength, policy) or await self.lock_in_turn(key, strength, policy)
                 )
 
     async def lock_new(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
@@ -306,7 +306,7 @@ class Transaction(Reader):
         """Lock one row as `lock` does; None when nothing was done because it takes `lock`."""
         if self.isolation is not Isolation.READ_COMMITTED:
             return None
-        return self.lock_at_once(key, strength, policy)
+        return self.try_lock_row(key, strength, policy)
 
     def _holds(self, key: bytes, strength: LockStrength) -> bool:
         held = self.locks.get(key)
@@ -321,7 +321,7 @@ class Transaction(Reader):
             return False
         return not self._has_own(key, strength) and not self._is_intent(key)
 
-    def lock_at_once(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
+    def try_lock_row(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
         """Lock one row without a call: its leader is here, it is locked ahead, or it is the transaction's own."""
         if self._has_own(key, strength):
             return Locked(key, granted=True, value=self.writes.values[key], changed=False)
@@ -340,7 +340,7 @@ class Transaction(Reader):
                 locks.restore(key)
             return Locked(key, granted=False, value=None, changed=False)
         if leader is not None and not (
-            locks.enters_here(self, shard) and leader.try_lock(self.id, locks.next_step(), key, strength, newest[0])
+            locks.try_enter(self, shard) and leader.try_lock(self.id, locks.next_step(), key, strength, newest[0])
         ):
             return None
         self._note_lock(key, strength, newest[0])
@@ -372,7 +372,7 @@ class Transaction(Reader):
 
     def wait_policy(self, key: bytes, policy: WaitPolicy) -> LockWaitPolicy:
         """When the leader is to wait for a row. One that the transaction has locked or written is there."""
-        wait = _PATIENCE[policy]
+        wait = _WAIT_POLICIES[policy]
         own = wait is not LockWaitPolicy.NEVER and (key in self.locks or key in self.writes.values)
         return LockWaitPolicy.ALWAYS if own else wait
 

@@ -19,27 +19,27 @@ def test_a_replica_that_keeps_up_is_well_however_many_entries_it_lacks() -> None
     for second in range(100):
         applied = 1000 * second
         lagging = ReplicaState(max(1, applied - 5000))
-        assert health.look(group(applied, ReplicaState(applied), lagging, lagging), ALL, float(second)) == []
+        assert health.tick(group(applied, ReplicaState(applied), lagging, lagging), ALL, float(second)) == []
     assert not health.problems
 
 
 def test_a_replica_that_stands_still_is_behind_after_a_while_and_well_again_when_it_has_caught_up() -> None:
     health = Health()
     still, well = ReplicaState(7), ReplicaState(100)
-    assert health.look(group(100, well, well, still), ALL, 0.0) == []
-    assert health.look(group(100, well, well, still), ALL, BEHIND_SECONDS) == []
-    assert health.look(group(100, well, well, still), ALL, BEHIND_SECONDS + 1) == [
+    assert health.tick(group(100, well, well, still), ALL, 0.0) == []
+    assert health.tick(group(100, well, well, still), ALL, BEHIND_SECONDS) == []
+    assert health.tick(group(100, well, well, still), ALL, BEHIND_SECONDS + 1) == [
         "shard 1, node 3: behind for 11 s, by 93 entries"
     ]
-    assert health.look(group(100, well, well, still), ALL, BEHIND_SECONDS + 2) == [], "how far is no news"
-    assert health.look(group(100, well, well, well), ALL, BEHIND_SECONDS + 3) == ["shard 1, node 3: well again"]
+    assert health.tick(group(100, well, well, still), ALL, BEHIND_SECONDS + 2) == [], "how far is no news"
+    assert health.tick(group(100, well, well, well), ALL, BEHIND_SECONDS + 3) == ["shard 1, node 3: well again"]
     assert not health.problems
 
 
 def test_stopped_damaged_and_silent_replicas_are_told_with_their_reasons() -> None:
     health = Health()
     replicas = ReplicaState(5, failure="a sync failed"), ReplicaState(5, "stopped", "000009.sst"), ReplicaState(5)
-    health.look(group(5, *replicas), (ONE, TWO), 0.0)
+    health.tick(group(5, *replicas), (ONE, TWO), 0.0)
     assert health.problems == {
         SHARD: {
             ONE: "stopped: a sync failed",
@@ -52,15 +52,15 @@ def test_stopped_damaged_and_silent_replicas_are_told_with_their_reasons() -> No
 def test_a_replica_that_is_still_being_copied_is_no_problem() -> None:
     health = Health()
     for second in range(60):
-        assert health.look(group(100, ReplicaState(100), ReplicaState(100), ReplicaState(0)), ALL, second) == []
+        assert health.tick(group(100, ReplicaState(100), ReplicaState(100), ReplicaState(0)), ALL, second) == []
 
 
 def test_a_lone_leader_that_applies_nothing_of_its_log_is_named() -> None:
     health = Health()
 
-    def look(applied: int, last: int, now: float) -> list[str]:
-        return health.look({SHARD: GroupState(applied, (ONE,), {ONE: ReplicaState(applied, last=last)})}, (ONE,), now)
+    def tick(applied: int, last: int, now: float) -> list[str]:
+        return health.tick({SHARD: GroupState(applied, (ONE,), {ONE: ReplicaState(applied, last=last)})}, (ONE,), now)
 
-    assert look(7, 7, 0) == look(7, 7, 100) == look(7, 9, 200) == look(8, 12, 209) == look(8, 12, 218) == []
-    assert look(8, 12, 220) == ["shard 1, node 1: has applied nothing for 11 s; 4 entries wait"]
-    assert look(9, 12, 221) == ["shard 1, node 1: well again"]
+    assert tick(7, 7, 0) == tick(7, 7, 100) == tick(7, 9, 200) == tick(8, 12, 209) == tick(8, 12, 218) == []
+    assert tick(8, 12, 220) == ["shard 1, node 1: has applied nothing for 11 s; 4 entries wait"]
+    assert tick(9, 12, 221) == ["shard 1, node 1: well again"]

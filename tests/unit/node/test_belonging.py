@@ -37,7 +37,7 @@ async def test_the_rows_say_who_belongs(three: Three):
 @given_by(on_three)
 async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, *, monkeypatch):
     monkeypatch.setattr("shardforge.node.membership.address.UNASKED_SECONDS", 0.2)
-    monkeypatch.setattr("shardforge.node.membership.address.LOOK_SECONDS", 0.05)
+    monkeypatch.setattr("shardforge.node.membership.address.TICK_SECONDS", 0.05)
     monkeypatch.setattr("shardforge.node.controller.loop.SILENT_SECONDS", 0.5)
     # A healthy node is heard once a round: with rounds as long as the silence, it would count as silent too.
     monkeypatch.setattr("shardforge.node.controller.loop.ROUND_SECONDS", 0.05)

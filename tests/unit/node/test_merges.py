@@ -27,7 +27,7 @@ class Watch:
         self.controller: Any = SimpleNamespace(view=lambda: view(1, 2, 3), config=replace(Config(), sharding=config))
         self.merging = ShardMerger(self.controller, cast("Clock", None))
 
-    def look(
+    def tick(
         self,
         now: float,
         *mib: int,
@@ -48,58 +48,58 @@ class Watch:
 
 def test_what_was_split_for_its_load_stays_apart_while_it_is_loaded() -> None:
     watch = Watch()
-    assert watch.look(0, 1, 1, 1, 1, load=40) == watch.look(1000, 1, 1, 1, 1, load=40) == []
-    watch.look(1001, 1, 1, 1, 1, load=2)
-    assert watch.look(1061, 1, 1, 1, 1, load=2) == [1]
+    assert watch.tick(0, 1, 1, 1, 1, load=40) == watch.tick(1000, 1, 1, 1, 1, load=40) == []
+    watch.tick(1001, 1, 1, 1, 1, load=2)
+    assert watch.tick(1061, 1, 1, 1, 1, load=2) == [1]
 
 
 def test_neighbours_are_merged_once_they_were_small_for_long_enough() -> None:
     watch = Watch()
-    assert watch.look(0, 1, 1) == []
-    assert watch.look(59, 1, 1) == []
-    assert watch.look(60, 1, 1) == [1]
-    assert watch.look(61, 1, 1) == [], "it did not come to that: they rest as long again"
-    assert watch.look(121, 1, 1) == [1]
+    assert watch.tick(0, 1, 1) == []
+    assert watch.tick(59, 1, 1) == []
+    assert watch.tick(60, 1, 1) == [1]
+    assert watch.tick(61, 1, 1) == [], "it did not come to that: they rest as long again"
+    assert watch.tick(121, 1, 1) == [1]
 
 
 def test_what_grows_splits_or_moves_in_between_begins_again() -> None:
     watch = Watch()
-    watch.look(0, 1, 1)
-    assert watch.look(30, 1, 200) == []
-    assert watch.look(60, 1, 1) == []
-    assert watch.look(119, 1, 1, epochs=(2, 1)) == []
-    assert watch.look(121, 1, 1, epochs=(2, 1)) == []
-    assert watch.look(150, 1, 1, epochs=(2, 1), busy={ShardId(2)}) == []
-    assert watch.look(190, 1, 1, epochs=(2, 1)) == []
-    assert watch.look(250, 1, 1, epochs=(2, 1)) == [1]
+    watch.tick(0, 1, 1)
+    assert watch.tick(30, 1, 200) == []
+    assert watch.tick(60, 1, 1) == []
+    assert watch.tick(119, 1, 1, epochs=(2, 1)) == []
+    assert watch.tick(121, 1, 1, epochs=(2, 1)) == []
+    assert watch.tick(150, 1, 1, epochs=(2, 1), busy={ShardId(2)}) == []
+    assert watch.tick(190, 1, 1, epochs=(2, 1)) == []
+    assert watch.tick(250, 1, 1, epochs=(2, 1)) == [1]
 
 
 def test_one_at_a_time_and_never_below_what_was_made_first() -> None:
     watch = Watch(least=2)
-    watch.look(0, 1, 1, 1, 1)
-    assert watch.look(60, 1, 1, 1, 1) == [1]
-    assert watch.look(61, 1, 1, 1, 1) == [2]
+    watch.tick(0, 1, 1, 1, 1)
+    assert watch.tick(60, 1, 1, 1, 1) == [1]
+    assert watch.tick(61, 1, 1, 1, 1) == [2]
     few = Watch(least=4)
-    few.look(0, 1, 1, 1, 1)
-    assert few.look(100, 1, 1, 1, 1) == []
+    few.tick(0, 1, 1, 1, 1)
+    assert few.tick(100, 1, 1, 1, 1) == []
 
 
 def test_what_was_split_by_hand_is_not_merged_by_itself() -> None:
     watch = Watch()
     watch.sticky = {ShardId(2)}
-    watch.look(0, 1, 1)
-    assert watch.look(1000, 1, 1) == []
+    watch.tick(0, 1, 1)
+    assert watch.tick(1000, 1, 1) == []
     watch.sticky.clear()
-    watch.look(1001, 1, 1)
-    assert watch.look(1061, 1, 1) == [1]
+    watch.tick(1001, 1, 1)
+    assert watch.tick(1061, 1, 1) == [1]
 
 
 def test_what_is_much_to_copy_stays_and_0_means_never() -> None:
     watch = Watch()
-    watch.look(0, 1, 9)
-    assert watch.look(100, 1, 9) == []
-    watch.look(100, 9, 1)
-    assert watch.look(200, 9, 1) == [1]
+    watch.tick(0, 1, 9)
+    assert watch.tick(100, 1, 9) == []
+    watch.tick(100, 9, 1)
+    assert watch.tick(200, 9, 1) == [1]
     never = Watch(after=0)
-    never.look(0, 1, 1)
-    assert never.look(1000, 1, 1) == []
+    never.tick(0, 1, 1)
+    assert never.tick(1000, 1, 1) == []

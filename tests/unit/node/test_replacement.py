@@ -60,5 +60,5 @@ def test_the_next_step(
     steps: Any = Steps()
     said = {NodeId(node): {SHARD: "000009.sst"} for node in damaged}
     mending = ReplicaReplacer(steps, steps)
-    assert asyncio.run(mending.look({SHARD: sight}, said, {SHARD: {NodeId(n) for n in working}})) == {SHARD}
+    assert asyncio.run(mending.tick({SHARD: sight}, said, {SHARD: {NodeId(n) for n in working}})) == {SHARD}
     assert steps.taken == step

@@ -270,9 +270,9 @@ QUOTED = [
     (
         "clusters.md",
         "every shard. | {:g} s |",
-        authority.LEASE_SECONDS + lifecycle.STANDBY_LOOKS * lifecycle.LOOK_SECONDS,
+        authority.LEASE_SECONDS + lifecycle.STANDBY_TICKS * lifecycle.TICK_SECONDS,
     ),
-    ("clusters.md", "57P01. | {:g} s,", authority.LEASE_SECONDS + lifecycle.CUT_OFF_LOOKS * lifecycle.LOOK_SECONDS),
+    ("clusters.md", "57P01. | {:g} s,", authority.LEASE_SECONDS + lifecycle.CUT_OFF_TICKS * lifecycle.TICK_SECONDS),
     ("clusters.md", "40001. | {:g} s |", reclaim.ANSWER_SECONDS),
     ("clusters.md", "57P03. | {:g} s |", client.UNREACHABLE_SECONDS),
     ("clusters.md", "link has worked for {:g} s", links.PROBATION_ROUNDS * links.ROUND_SECONDS),

@@ -21,7 +21,7 @@ from shardforge.migration.servers import error_of
 from shardforge.sql.catalog.quoting import quote_identifier
 
 CATCH_UP_SECONDS: Final = 60.0
-_LOOK_SECONDS: Final = 0.05
+_TICK_SECONDS: Final = 0.05
 _SUBSCRIPTIONS: Final = """
     SELECT subname, subenabled, subslotname, subpublications
     FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database() ORDER BY 1"""
@@ -106,7 +106,7 @@ def _reach(control: psycopg.Connection[Any], subscription: str, position: str) -
             raise QueryError("the subscription has not kept its pause", "55000")
         if time.monotonic() > end:
             raise QueryError("the cluster is too far behind the source", "55000")
-        time.sleep(_LOOK_SECONDS)
+        time.sleep(_TICK_SECONDS)
 
 
 def _row(connection: psycopg.Connection[Any], text: str) -> Any:

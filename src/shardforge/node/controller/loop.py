@@ -75,7 +75,7 @@ FILL_RATE = 500e6
 """Bytes a second: several times what writers can put on a disk."""
 BALANCE_SECONDS = 3.0
 """How often the controller looks whether replicas and leaders are spread evenly, unless it is moving some."""
-LOOK_SECONDS = 0.5
+TICK_SECONDS = 0.5
 """How long whoever asks for the cluster's status waits for nodes that do not answer."""
 SILENT_SECONDS = 2 * ROUND_SECONDS + REPORT.seconds
 """A node that does not answer for so long is not alive."""
@@ -358,12 +358,12 @@ class ClusterController:
         finally:
             del self._asking[node]
 
-    async def look_now(self) -> Problems:
+    async def tick_now(self) -> Problems:
         """Ask every node, and say what is wrong with replicas: what was heard last may be from before a restart."""
         self._ask_all()
         asked = dict(self._asking)
         if asked:
-            await asyncio.wait(asked.values(), timeout=LOOK_SECONDS)
+            await asyncio.wait(asked.values(), timeout=TICK_SECONDS)
         sights = self.shards()
         self._look_after(sights, self._told(), self.now())
         found = {shard: dict(problems) for shard, problems in self.health.problems.items()}
@@ -466,7 +466,7 @@ class ClusterController:
             self.history.keep(sights)
         states = [one.state._replace(occupied=True) if n in reshaped else one.state for n, one in sights.items()]
         plan = plan_of(view, states, self.history, self.settings, now, balancing=balancing)
-        self.moves.look(sights)
+        self.moves.tick(sights)
         for move in plan.moves:
             self.event(f"shard {move.shard}: moves from node {move.source} to node {move.target}")
         for transfer, began in self.history.transfers.items():
@@ -476,7 +476,7 @@ class ClusterController:
         if META_SHARD in handed:
             return
         damaged = {node: report.damaged for node, report in told.items()}
-        mended = await self._replacer.look(sights, damaged, self.health.working)
+        mended = await self._replacer.tick(sights, damaged, self.health.working)
         waiting = handed | mended | reshaped
         steps = [(sights[n], goal) for n, goal in plan.goals.items() if n not in waiting and not self.moves.busy(n)]
         if await self._keeper.step(steps, view.sight.alive, now) or self.history.transfers.keys() - pending.keys():
@@ -522,7 +522,7 @@ class ClusterController:
             )
             for sight in sights
         }
-        for change in self.health.look(groups, self.sight().alive, now):
+        for change in self.health.tick(groups, self.sight().alive, now):
             self.event(change)
         for node, report in told.items():
             before, self._repairs_told[node] = self._repairs_told.get(node, []), report.repaired

@@ -45,7 +45,7 @@ class ReplicaReplacer:
         self._supervisor = supervisor
         self._leaders = leaders
 
-    async def look(
+    async def tick(
         self, sights: Mapping[ShardId, ShardSight], damaged: Damaged, working: Mapping[ShardId, Collection[NodeId]]
     ) -> set[ShardId]:
         """Take the next step for each damaged replica; the shards that have one. `working`: whose replicas do."""

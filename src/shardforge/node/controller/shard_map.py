@@ -38,7 +38,7 @@ from shardforge.txn.shards.shardmap import NOBODY, ShardRow, row_of
 MERGED_BYTES_MAX = 8 << 20
 """The largest right shard that is merged. Its readers and writers wait for as long as copying it takes."""
 COPY_SECONDS = 5.0
-LOOK_SECONDS = 1.0
+TICK_SECONDS = 1.0
 RETRY_SECONDS = 0.1
 NEXT_ID = meta_key("shard", "next")
 
@@ -119,7 +119,7 @@ class ShardMap:
             except DatabaseError as error:
                 log.debug("the shard map is not up to date yet: %s", error)
             settled = self.whole and all(row.settled for row in self.rows.values())
-            await self._clock.sleep(LOOK_SECONDS if settled else RETRY_SECONDS)
+            await self._clock.sleep(TICK_SECONDS if settled else RETRY_SECONDS)
 
     async def keep_up(self) -> None:
         """Begin to settle what is half done, and write down the shards whose rows are missing or out of date."""
@@ -213,7 +213,7 @@ class ShardMap:
 
     async def _conclude(self, row: ShardRow, after: ShardDescriptor) -> None:
         await self.write([row_of(after), replace(row, parent=NOBODY, ended=row.merging)])
-        until = self._clock.monotonic_ns() + LOOK_SECONDS * 1e9
+        until = self._clock.monotonic_ns() + TICK_SECONDS * 1e9
         while self._clock.monotonic_ns() < until and not self._routes(after):
             self._client.search()
             await self._clock.sleep(RETRY_SECONDS / 5)

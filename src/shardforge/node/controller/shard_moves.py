@@ -67,7 +67,7 @@ class ShardMoves:
         controller.wake()
         return len(moves), len(transfers)
 
-    def look(self, sights: Mapping[ShardId, ShardSight]) -> None:
+    def tick(self, sights: Mapping[ShardId, ShardSight]) -> None:
         """Tell those who wait what has ended."""
         on_their_way = self._controller.history.moving()
         for move in [move for move in self._asked if move.shard not in on_their_way]:

@@ -31,9 +31,9 @@ BY_HAND_SECONDS = 600.0
 """How long a split by hand waits for large transactions."""
 SPLIT_SECONDS = BY_HAND_SECONDS + SURVEY.seconds + CUT.seconds + 60
 """How long it takes at most."""
-BUSY_LOOKS = 4
+BUSY_TICKS = 4
 """A shard is split after it has been overloaded for this many rounds. Each calm round takes one off."""
-FIRST_BUSY_LOOKS = 15
+FIRST_BUSY_TICKS = 15
 """A cluster's only shard waits for so many: a burst is not worth commits over several shards from then on."""
 
 log = logging.getLogger("shardforge.cluster")
@@ -90,9 +90,9 @@ class ShardSplitter:
         found = overloaded(self._controller.view(), shards, self._controller.config.sharding.max_shard_load)
         calm = {shard: count - 1 for shard, count in self._busy.items() if count > 1}
         self._busy = calm | {shard.id: self._busy.get(shard.id, 0) + 1 for shard in found}
-        looks = BUSY_LOOKS if len(shards) > 2 else FIRST_BUSY_LOOKS
+        ticks = BUSY_TICKS if len(shards) > 2 else FIRST_BUSY_TICKS
         waiting = {*self._rests, *self._controller.history.under_way}
-        return [one for one in found if self._busy[one.id] >= looks and not one.occupied and one.id not in waiting]
+        return [one for one in found if self._busy[one.id] >= ticks and not one.occupied and one.id not in waiting]
 
     async def _by_size(self, shard: ShardState) -> None:
         balance = await self._map.ask(shard.id, SURVEY, shard.id)
@@ -136,5 +136,5 @@ class ShardSplitter:
             controller.history.release(shard)
         else:
             controller.rest(shard, child)
-        await controller.look_now()  # the last reports have the size from before
+        await controller.tick_now()  # the last reports have the size from before
         return child

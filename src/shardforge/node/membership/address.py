@@ -26,7 +26,7 @@ from shardforge.rpc.calls import pack, unpack
 
 ANNOUNCE = "announce"
 """Says where a member is, and asks what its state is: "" when there was never such a member."""
-LOOK_SECONDS = 1.0
+TICK_SECONDS = 1.0
 UNASKED_SECONDS = 3.0
 """A node that was not asked for so long asks: longer than a change of the controller."""
 ANSWER_SECONDS = 2.0
@@ -77,7 +77,7 @@ class AddressAnnouncer:
                     return
                 if unheard:
                     await self._find_members()
-            await self._clock.sleep(LOOK_SECONDS)
+            await self._clock.sleep(TICK_SECONDS)
 
     async def _announce(self) -> list[str]:
         """Announce this node, and return the answers of the nodes that know something about it."""

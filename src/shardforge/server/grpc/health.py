@@ -9,7 +9,7 @@ import grpc
 from grpc.aio import ServicerContext
 from grpc_health.v1 import health_pb2
 
-LOOK_SECONDS = 0.25
+TICK_SECONDS = 0.25
 _SERVING = health_pb2.HealthCheckResponse.SERVING
 _NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
 _UNKNOWN = health_pb2.HealthCheckResponse.SERVICE_UNKNOWN
@@ -51,7 +51,7 @@ class Health:
             if self._stopping.is_set():
                 return
             try:
-                async with asyncio.timeout(LOOK_SECONDS):
+                async with asyncio.timeout(TICK_SECONDS):
                     await self._stopping.wait()
             except TimeoutError:
                 continue

@@ -86,7 +86,7 @@ class Holder:
         """Whether its client may have the answer to COMMIT before these locks are free."""
         self.refusal: DatabaseError | None = None
         """The answer to its COMMIT, and so to every copy of that call."""
-        self.looks = 0
+        self.ticks = 0
         """Its age, in looks for lost processes."""
 
 
@@ -117,7 +117,7 @@ class Leader(ShardReader):
         self.lone = LoneChanges(self)
         self.receipts = Receipts()
         self.contended = False
-        """Whether somebody has met a lock since the last look for lost processes."""
+        """Whether somebody has met a lock since the last tick."""
         self.has_strays = True
         """Whether the shard may have records that no process will remove."""
         self.pausing_loads = 0

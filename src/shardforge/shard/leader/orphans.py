@@ -28,11 +28,11 @@ from shardforge.shard.leader.verdicts import ABORTED, verdict_of
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Sparse
 
-LOOK_SECONDS: Final = 0.25
-OLD_LOOKS: Final = 2
-"""A holder that has lived through so many looks is asked for, if somebody waits in its shard."""
-QUIET_LOOKS: Final = 12
-"""Otherwise it is asked for once in so many looks."""
+TICK_SECONDS: Final = 0.25
+OLD_TICKS: Final = 2
+"""A holder that has lived through so many ticks is asked for, if somebody waits in its shard."""
+QUIET_TICKS: Final = 12
+"""Otherwise it is asked for once in so many ticks."""
 RECEIPTS_SECONDS: Final = 2.0
 """A sender that has not confirmed an answer in this time is asked whether it has it."""
 STRAYS_SECONDS: Final = 5.0
@@ -52,7 +52,7 @@ class Orphans:
             task = self._jobs[kind, number] = self._leader.tasks.spawn(job())
             task.add_done_callback(lambda _: self._jobs.pop((kind, number)))
 
-    def look(self) -> None:
+    def tick(self) -> None:
         """Begin what is due."""
         leader = self._leader
         if not leader.open:
@@ -61,11 +61,11 @@ class Orphans:
         old: dict[int, list[TxnId]] = {}
         urgent: set[int] = set()
         for txn, holder in leader.holders.items():
-            holder.looks += 1
+            holder.ticks += 1
             incarnation = incarnation_of(txn)
-            if holder.looks >= OLD_LOOKS and (contended or _is_awaited(leader, txn)):
+            if holder.ticks >= OLD_TICKS and (contended or _is_awaited(leader, txn)):
                 urgent.add(incarnation)
-            elif holder.looks % QUIET_LOOKS and incarnation in leader.oracle.members:
+            elif holder.ticks % QUIET_TICKS and incarnation in leader.oracle.members:
                 continue
             old.setdefault(incarnation, []).append(txn)
         for incarnation, txns in old.items():

@@ -234,7 +234,7 @@ class Leaders:
 
     async def _begin(self, leader: Leader, former: NodeId | None) -> None:
         await begin_tenure(leader, former)
-        self._orphans[leader.replica.id].look()
+        self._orphans[leader.replica.id].tick()
 
     def _end(self, leader: Leader) -> None:
         del self.led[leader.replica.id], self._orphans[leader.replica.id]
@@ -273,11 +273,11 @@ class Leaders:
     async def watch(self) -> None:
         """Look after slow calls and orphans, until cancelled."""
         while True:
-            await self.clock.sleep(orphans.LOOK_SECONDS)
+            await self.clock.sleep(orphans.TICK_SECONDS)
             self._inbox.tick()
-            self.client.tick(orphans.LOOK_SECONDS)
+            self.client.tick(orphans.TICK_SECONDS)
             for watch in list(self._orphans.values()):
-                watch.look()
+                watch.tick()
 
     async def stop(self) -> None:
         """End all tenures, for good."""

@@ -35,7 +35,7 @@ from shardforge.storage.damage import DamageError
 LEASE_SECONDS: Final = 3.0
 """A process serves for so long after it has sent a renewal that was answered."""
 DEAD_SECONDS: Final = 4.0
-LOOK_SECONDS: Final = 0.5
+TICK_SECONDS: Final = 0.5
 CUT_OFF_SHARE: Final = 0.25
 """Silence counts so little where a link is at fault, because the controller may turn out to be the one to go."""
 
@@ -223,7 +223,7 @@ class Authority:
             news = self._try_allocate(call)
             if news is not None:
                 return news
-            await self._extended.wait(LOOK_SECONDS / 10)
+            await self._extended.wait(TICK_SECONDS / 10)
 
     async def reserve(self, call: Reserve) -> News:
         """See `Reserve`."""
@@ -299,9 +299,9 @@ class Authority:
         return self._news(state, [call.incarnation], call, horizon)
 
     async def watch(self) -> None:
-        """Declare silent processes dead, until cancelled. A pause of this process counts as one look."""
+        """Declare silent processes dead, until cancelled. A pause of this process counts as one tick."""
         while True:
-            await self._clock.sleep(LOOK_SECONDS)
+            await self._clock.sleep(TICK_SECONDS)
             state = self.state
             if state is None:
                 continue
@@ -312,11 +312,11 @@ class Authority:
             dead = [incarnation for incarnation, seconds in state.silences.items() if seconds >= DEAD_SECONDS]
             if dead and not state.enrolling:
                 log.warning("the processes of nodes %s are silent, and declared dead", [members[one] for one in dead])
-                with suppress(ConsensusError):  # the next look tries again
+                with suppress(ConsensusError):  # the next tick tries again
                     await self._enrol(state, dead, {})
 
     def _silence(self, state: ControllerState, incarnation: int, node: NodeId) -> float:
         """A process's silence after one more look."""
         if incarnation not in state.silences:
             return 0.0
-        return state.silences[incarnation] + LOOK_SECONDS * (CUT_OFF_SHARE if node in self.cut_off else 1.0)
+        return state.silences[incarnation] + TICK_SECONDS * (CUT_OFF_SHARE if node in self.cut_off else 1.0)

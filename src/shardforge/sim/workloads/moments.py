@@ -24,7 +24,7 @@ READS = 0.4
 BACK_US_MAX = 15_000_000
 COLLECTED_SECONDS = 30.0
 """By then garbage is collected, also if a node has to be declared dead first."""
-LOOK_SECONDS = 0.25
+TICK_SECONDS = 0.25
 
 
 def as_time(time_us: int) -> datetime:
@@ -98,7 +98,7 @@ class Moments:
             if loop.time() > self._judged_at + COLLECTED_SECONDS:
                 return [*self._wrong, "garbage is not collected"]
             await self._raise_counter(session)
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(TICK_SECONDS)
         if not await keys.collect(GC_RETENTION_SECONDS * 1_000_000 // 2):
             self._wrong.append("old commit keys are not collected")
         return self._wrong

@@ -47,7 +47,7 @@ from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, Wai
 from shardforge.txn.store import Store
 
 ROUND_SECONDS: Final = 0.25
-"""The time between two looks at the candidates. A table that nobody has written to for so long is at rest."""
+"""The time between two ticks. A table that nobody has written to for so long is at rest."""
 PATIENCE_SECONDS: Final = 10.0
 """How long a sample waits for its table to come to rest, unless the table has doubled."""
 SAMPLES_APART_SECONDS: Final = 1.0
@@ -95,7 +95,7 @@ class _Watch:
     rows: float = 0.0
     """The rows that the last sample found. It may not have been stored."""
     seen: tuple[int, int] = (-1, -1)
-    """The count of changes and the table's version at the last look."""
+    """The count of changes and the table's version at the last tick."""
     due_since: float | None = None
     sampled_at: float = -SAMPLES_APART_SECONDS
     not_before: float = 0.0

@@ -30,7 +30,7 @@ from shardforge.shard.oracle.horizon import PROTECTED_START, ProtectedTimestamp,
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
-LOOK_SECONDS: Final = 5.0
+TICK_SECONDS: Final = 5.0
 """How often the controller looks for rows that have expired or ended."""
 OF_SLOT: Final = "slot "
 """The names of the rows of replication slots begin so. They end with their slots, and not at a time."""
@@ -86,7 +86,7 @@ class ProtectedTimestamps:
     async def run(self) -> None:
         """At the controller: end the protected timestamps that nobody renews, until cancelled."""
         while True:
-            await self._clock.sleep(LOOK_SECONDS)
+            await self._clock.sleep(TICK_SECONDS)
             leader = self._coordinator.router.shard_of(PROTECTED_START).local
             if leader is None:
                 continue

@@ -19,7 +19,7 @@ async def becomes(node, name, holds):
 
 
 async def test_metrics_follow_a_subscription_and_its_slot_from_health_to_loss(monkeypatch):
-    monkeypatch.setattr(slots, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(slots, "TICK_SECONDS", 0.05)
     async with mirror() as both:
         node = both.both.node
         await both.at_both("CREATE TABLE t (id int PRIMARY KEY)")

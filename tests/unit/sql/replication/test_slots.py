@@ -67,7 +67,7 @@ async def test_a_silent_consumer_is_ended_after_its_own_timeout(options, first):
 
 
 async def test_a_slot_that_falls_behind_is_warned_of_and_given_up(monkeypatch, caplog):
-    monkeypatch.setattr(slots, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(slots, "TICK_SECONDS", 0.05)
     async with pair() as both:
         client, holds = await both.connect(), both.node.instance.store.protected_timestamps
         await client.execute(f"CREATE PUBLICATION p; {CREATE}")
@@ -81,7 +81,7 @@ async def test_a_slot_that_falls_behind_is_warned_of_and_given_up(monkeypatch, c
 
 
 async def test_a_slot_does_not_fill_a_disk(monkeypatch):
-    monkeypatch.setattr(slots, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(slots, "TICK_SECONDS", 0.05)
     monkeypatch.setattr(slots, "GRACE_SECONDS", 0)
     async with pair() as both:
         client = await both.connect()

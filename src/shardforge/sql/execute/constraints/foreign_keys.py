@@ -158,7 +158,7 @@ class _Reference:
 
     async def _check_now(self, wanted: Wanted, run: Run) -> None:
         """Lock the rows that are referred to. Raises: 23503."""
-        if len(wanted) == 1 and self._locks_now(next(iter(wanted)), run):
+        if len(wanted) == 1 and self._try_lock(next(iter(wanted)), run):
             return
         found: list[tuple[Values, bytes]] = Pile()
         for values in each(wanted):
@@ -177,7 +177,7 @@ class _Reference:
                 else:
                     found.append((values, lock.value))
 
-    def _locks_now(self, values: Values, run: Run) -> bool:
+    def _try_lock(self, values: Values, run: Run) -> bool:
         """Lock the row with this primary key; False where that is not all there is to do."""
         key = self._key_of(values) if self.to_primary_key else None
         lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE)

@@ -87,7 +87,7 @@ class LockRows(Operator):
     async def lock(self, rows: list[Row], run: Run) -> list[Row]:
         """Those of the rows that it gets. Raises: Restart."""
         if self._policy is WaitPolicy.ERROR:
-            await self._lock_at_once(rows, run)
+            await self._lock_nowait(rows, run)
             return rows
         keys = list(dict.fromkeys([row[at] for row in rows for at in self._keys if row[at] is not None]))
         choices: Choices | None = run.memo.get(Choices)
@@ -104,7 +104,7 @@ class LockRows(Operator):
             return rows
         return [row for row in rows if not any(row[at] in refused for at in self._keys)]
 
-    async def _lock_at_once(self, rows: list[Row], run: Run) -> None:
+    async def _lock_nowait(self, rows: list[Row], run: Run) -> None:
         """NOWAIT: table by table, since nothing waits and the error names the relation."""
         for at, table in zip(self._keys, self._tables, strict=True):
             keys = list(dict.fromkeys([row[at] for row in rows if row[at] is not None]))

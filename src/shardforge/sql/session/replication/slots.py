@@ -35,7 +35,7 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 from shardforge.versions import ClusterVersion
 
-LOOK_SECONDS: Final = 5.0
+TICK_SECONDS: Final = 5.0
 """How often the controller looks at the slots, and a session at a slot that it waits for."""
 RETRY_SECONDS: Final = 0.1
 PATIENCE_SECONDS: Final = 1.0
@@ -210,7 +210,7 @@ async def keep_slots(instance: Instance) -> None:
     coordinator, warned = instance.store.coordinator, set[tuple[str, Timestamp]]()
     instance.slot_states = []
     while True:
-        await instance.clock.sleep(LOOK_SECONDS)
+        await instance.clock.sleep(TICK_SECONDS)
         leader = coordinator.router.shard_of(slots.PREFIX).local
         try:  # a transaction would draw timestamps in an idle cluster
             rows = [] if leader is None else leader.applied.newest_in(slots.PREFIX, prefix_end(slots.PREFIX))
