@@ -19,7 +19,7 @@ TxnId = NewType("TxnId", int)
 """A transaction, unique in the cluster: its process's incarnation in the high bits, a counter below."""
 
 Timestamp = NewType("Timestamp", int)
-"""A point in commit order, drawn from the oracle; 1 or more. 0 is before everything."""
+"""A point in commit order, allocated from the oracle; 1 or more. 0 is before everything."""
 
 Bounds: TypeAlias = tuple[bytes, bytes]
 """The first key of a span, and the key at which it ends."""

@@ -291,7 +291,7 @@ async def a_lost_lock_is_made_stronger(s: Stage) -> None:
     await s.expect(1 + (await s.client.outcome(f"UPDATE t SET n = 1 WHERE id = {s.a}", "COMMIT") == "ok"), s.a)
 
 
-async def a_lock_is_lost_while_the_leader_draws_the_timestamp(s: Stage) -> None:
+async def a_lock_is_lost_while_the_leader_allocates_the_timestamp(s: Stage) -> None:
     held = s.hold_timestamp(2)
     commit = await s.start(held, add(s.a))
     await s.while_silent(2, s.other.run(add(s.a)))

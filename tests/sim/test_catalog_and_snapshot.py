@@ -99,10 +99,10 @@ async def ddl_commits_while_a_snapshot_is_asked_for(cluster):
 async def ddl_commits_while_a_snapshot_is_on_its_way(cluster):
     two, three = await changer_and_user(cluster)
     await two.run("BEGIN", *REPLACE)
-    drawn = cluster.hold(Allocate, sender=3, answers=True)
+    allocated = cluster.hold(Allocate, sender=3, answers=True)
     both = await begin(three.rows("SELECT n, f() FROM t"))
     await two.run("COMMIT")
-    drawn.release()
+    allocated.release()
     assert await both == [(1, 1)]
 
 
@@ -292,7 +292,7 @@ MUTANTS = {
     ),
     "a snapshot is kept for a later plan": (
         ddl_commits_while_a_snapshot_is_on_its_way,
-        (readiness.made_ready, "draws == DRAWS_MAX", "True"),
+        (readiness.made_ready, "allocations == ALLOCATIONS_MAX", "True"),
     ),
     "a row that was waited for is read by the old plan": (
         ddl_commits_while_one_row_is_asked_for,

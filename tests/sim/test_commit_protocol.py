@@ -162,7 +162,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
         mutated(validation.check_locks, "not leader.stands(txn, lock_epoch)", "False"),
     ),
     "locks checked too early": (
-        scenes.a_lock_is_lost_while_the_leader_draws_the_timestamp,
+        scenes.a_lock_is_lost_while_the_leader_allocates_the_timestamp,
         mutated(Decision._standing_commit, "self._check()", "pass", *WITHOUT_A_MARK),
     ),
     "lost locks taken again": (

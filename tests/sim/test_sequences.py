@@ -59,10 +59,10 @@ async def test_sessions_share_a_request_up_to_the_last_value(cluster):
     await clients_with_sequence(cluster, "MAXVALUE 8")
     clients, sent = [await cluster.session(2) for _ in range(10)], requests_of(cluster)
     first = cluster.hold(SEQUENCE)
-    drawn = [client.start(NEXT) for client in clients]
+    allocated = [client.start(NEXT) for client in clients]
     await asyncio.sleep(0.1)
     first.release()
-    assert sorted(await asyncio.gather(*drawn)) == ["2200H"] * 2 + ["ok"] * 8
+    assert sorted(await asyncio.gather(*allocated)) == ["2200H"] * 2 + ["ok"] * 8
     assert len(sent) <= 3
 
 

@@ -58,8 +58,8 @@ COPY_SECONDS: Final = 2.0
 APPLY_SECONDS: Final = 0.005
 """How long a reader waits for its replica to apply entries that it has, before it asks the leader."""
 READ_SHARDS_MAX: Final = 16
-UNREAD_DRAWS_MAX: Final = 32
-"""A shard's read index is no longer fetched with timestamps after so many were drawn without a read of it."""
+UNREAD_ALLOCATIONS_MAX: Final = 32
+"""A shard's read index is no longer fetched with timestamps after so many were allocated without a read of it."""
 
 
 class Shard:
@@ -98,7 +98,7 @@ class Shard:
         """A later timestamp, and the entry that the replica has to apply for it."""
         self._expected = 0
         """The timestamp up to which the leader has told the replica to apply at once."""
-        self.unread_draws = 0
+        self.unread_allocations = 0
 
     def retire(self) -> None:
         """Another handle has taken the place of this one."""
@@ -146,7 +146,7 @@ class Shard:
         if timestamp > self._copied:
             return None
         self._client.replica_reads += 1
-        self.unread_draws = 0
+        self.unread_allocations = 0
         return copy
 
     def offer(self, timestamp: int, index: int) -> None:
@@ -349,15 +349,17 @@ class ShardClient:
 
     def note_read(self, shard: Shard) -> None:
         """A read has called a leader, though this node has a replica."""
-        shard.unread_draws = 0
+        shard.unread_allocations = 0
         if shard.node == self.router.shard_of(META_START).node and shard not in self._read:
             self._read = [*self._read, shard][-READ_SHARDS_MAX:]
 
     def read_lately(self) -> list[Shard]:
         """The shards whose read indexes are worth asking for with the next timestamp."""
         for shard in self._read:
-            shard.unread_draws += 1
-        self._read = [shard for shard in self._read if shard.unread_draws <= UNREAD_DRAWS_MAX and not shard.retired]
+            shard.unread_allocations += 1
+        self._read = [
+            shard for shard in self._read if shard.unread_allocations <= UNREAD_ALLOCATIONS_MAX and not shard.retired
+        ]
         return self._read
 
     # ---- calls that follow moves -----------------------------------------------------------------

@@ -72,7 +72,7 @@ class ShardServices:
             self.client, authority, self.oracle, calls, clock, blocking, retention_us, remote_filters
         )
         self.watches = Watches(leaders)
-        leaders.handle(Allocate.answered_by(self._on_draw))
+        leaders.handle(Allocate.answered_by(self._on_allocate))
         leaders.handle(Reserve.answered_by(lambda _, call: authority.reserve(call)))
         leaders.handle(Join.answered_by(lambda _, call: authority.join(call)))
         leaders.handle(Renew.answered_by(lambda _, call: authority.renew(call)))
@@ -83,8 +83,8 @@ class ShardServices:
         """The node that leads the meta shard, as far as this one has heard."""
         return self.client.router.shard_of(META_START).node or None
 
-    def _on_draw(self, _meta: Leader, call: Allocate) -> News | Coroutine[Any, Any, News]:
-        news = self.authority.draw(call)
+    def _on_allocate(self, _meta: Leader, call: Allocate) -> News | Coroutine[Any, Any, News]:
+        news = self.authority.allocate(call)
         if not call.shards or not isinstance(news, News):
             return news
         led, timestamp = self.leaders.led, Timestamp(news.numbers[-1])

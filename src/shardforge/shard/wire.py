@@ -33,7 +33,7 @@ AnyAnswer: TypeAlias = (
     m.Done | m.Moved | m.Working
     | m.Found | m.Scanned | m.Salvaged | m.Intents | m.Versions | m.Changed | m.Landmarks | m.Pairs
     | m.Portion | m.Measured | m.ClosedAt | m.Description
-    | m.Granted | m.Drawn | m.Prewritten | m.Decided | m.Marked | m.ChangeMade | m.ChangeDeclined | m.QueryRows
+    | m.Granted | m.NextLocked | m.Prewritten | m.Decided | m.Marked | m.ChangeMade | m.ChangeDeclined | m.QueryRows
     | Pulled | m.News
 )  # fmt: skip
 

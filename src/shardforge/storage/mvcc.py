@@ -88,7 +88,7 @@ class Record(NamedTuple):
 
 def put_version(key: bytes, timestamp: int, value: bytes | None) -> Write:
     """The write of one version; None makes it a tombstone."""
-    assert 0 < timestamp < INFINITY, "a version's timestamp is drawn from the oracle"
+    assert 0 < timestamp < INFINITY, "a version's timestamp is allocated from the oracle"
     if value is None:
         return b"v" + key + _pack_u64(_TOP - (timestamp << 1 | 1)), b""
     return b"v" + key + _pack_u64(_TOP - (timestamp << 1)), value

@@ -143,7 +143,7 @@ class Coordinator:
         return transaction
 
     def begin_at(self, moment: Callable[[Timeline, Timestamp], Timestamp]) -> Transaction:
-        """`begin_past` for a time. `moment` finds its timestamp, given the timeline up to one that was just drawn."""
+        """`begin_past` for a time. `moment` finds its timestamp, given the timeline up to a fresh one."""
         transaction = self.begin_past(INFINITY)
         transaction.moment = moment
         return transaction

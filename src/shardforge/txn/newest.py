@@ -1,4 +1,4 @@
-"""Reads of the newest committed rows, for a statement amid which nobody else runs. No snapshot is drawn for it.
+"""Reads of the newest committed rows, for a statement amid which nobody else runs. No snapshot is allocated for it.
 
 Its snapshot is the moment in which it runs. Whatever is not known in that moment raises DeclinedError.
 """

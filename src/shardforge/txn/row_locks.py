@@ -24,13 +24,13 @@ from shardforge.shard.leader.messages import (
     NO_LOCKS,
     Call,
     Check,
-    Drawn,
     Granted,
     LockFree,
     LockNext,
     LockRow,
     LockWaitPolicy,
     MovedError,
+    NextLocked,
     Unlock,
 )
 from shardforge.shard.router import Router
@@ -223,7 +223,7 @@ class RowLocks:
             if self._returned:
                 await self._return_to(shard)
         step = self.next_step()  # one for all, since they may overtake each other
-        calls: list[tuple[Shard, Call[Granted | Drawn]]] = [
+        calls: list[tuple[Shard, Call[Granted | NextLocked]]] = [
             (shard, LockFree(self._txn, step, keys, strength)) for shard, strength, keys in parts
         ]
         if serial is not None:
@@ -236,12 +236,12 @@ class RowLocks:
                 self.withdraw(transaction, shard, keys)
             raise
         for (shard, strength, keys), granted in zip(parts, answers, strict=False):
-            assert not isinstance(granted, Drawn), "LockNext comes last"
+            assert not isinstance(granted, NextLocked), "LockNext comes last"
             self._note_ahead(transaction, shard, strength, keys, granted)
-        if serial is None or not isinstance(drawn := answers[-1], Drawn):
+        if serial is None or not isinstance(allocated := answers[-1], NextLocked):
             return None
-        self._note_ahead(transaction, serial.shard, LockStrength.UPDATE, drawn.keys, drawn.granted)
-        return drawn.value
+        self._note_ahead(transaction, serial.shard, LockStrength.UPDATE, allocated.keys, allocated.granted)
+        return allocated.value
 
     def _parts(self, rows: Mapping[bytes, LockStrength]) -> list[tuple[Shard, LockStrength, list[bytes]]]:
         """The remote rows that were not asked for yet, divided into calls."""

@@ -4,7 +4,7 @@ Over the versions of a part lie the transaction's own writes. A replica on this 
 its spans, if it has every commit that concerns the reader. Any other part is asked of its leader, together with the
 later spans of the same shard, a page of rows a call.
 Invariant: the iterator shows a moment at which no mark hid anything of the part from this reader. Whatever is marked
-later draws a timestamp above the reader's, so one look at the marks is enough.
+later allocates a timestamp above the reader's, so one look at the marks is enough.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """One transaction as its session sees it: reads at a snapshot, row locks, buffered writes, savepoints.
 
-READ COMMITTED draws a snapshot a statement, REPEATABLE READ and SERIALIZABLE one a transaction; none is
-drawn before something is read. Locks are taken at the shards' leaders at once and held to the end; writes
+READ COMMITTED allocates a snapshot a statement, REPEATABLE READ and SERIALIZABLE one a transaction; none is
+allocated before something is read. Locks are taken at the shards' leaders at once and held to the end; writes
 stay here until `commit` hands them to `commit.CommitProcess`.
 
 Methods that need not wait do not suspend. Invariant: a row is written only under a NO_KEY_UPDATE or UPDATE
@@ -81,7 +81,7 @@ class Transaction(Reader):
         self.moment: Callable[[Timeline, Timestamp], Timestamp] | None = None
         """What finds `as_of`, until that is known; see `Coordinator.begin_at`."""
         self.has_read = False
-        """Whether it has ever drawn one."""
+        """Whether it has ever allocated one."""
         self.has_emitted = False
         """Whether it has written a message for slots, so that they have to get its further changes in order."""
         self.built: tuple[Callable[[bytes], bool], ...] = ()
@@ -138,14 +138,14 @@ class Transaction(Reader):
     # ---- reads -----------------------------------------------------------------------------------
 
     def begin_statement(self) -> None:
-        """A new statement: in READ COMMITTED the next read draws a new snapshot."""
+        """A new statement: in READ COMMITTED the next read allocates a new snapshot."""
         if not self.is_in_stable_view:
             self.writes.hidden = None
             if self.snapshot and self.isolation is Isolation.READ_COMMITTED:
                 self.drop_snapshot()
 
     def drop_snapshot(self) -> None:
-        """The next read draws a new snapshot. Above READ COMMITTED, nothing may have been read at this one."""
+        """The next read allocates a new snapshot. Above READ COMMITTED, nothing may have been read at this one."""
         self._coordinator.snapshots.unpin(self.snapshot)
         self.snapshot = Timestamp(0)
 
@@ -175,19 +175,19 @@ class Transaction(Reader):
         return self.as_of
 
     async def read_timestamp(self) -> Timestamp:
-        """The snapshot, drawn now if there is none."""
+        """The snapshot, allocated now if there is none."""
         if not self.snapshot:
             coordinator = self._coordinator
             if self.moment is not None:
                 await self.past_timestamp()
-            drawn = coordinator.oracle.try_next()
-            if drawn is None:
-                drawn = await coordinator.oracle.next_snapshot()
+            allocated = coordinator.oracle.try_next()
+            if allocated is None:
+                allocated = await coordinator.oracle.next_snapshot()
             coordinator.membership.check()
             if self.as_of:
-                drawn = await coordinator.past(self.as_of, drawn)
-            coordinator.snapshots.pin(drawn)
-            self.snapshot, self.has_read = drawn, True
+                allocated = await coordinator.past(self.as_of, allocated)
+            coordinator.snapshots.pin(allocated)
+            self.snapshot, self.has_read = allocated, True
             if self.definitions is not None and self.definitions.is_marked():
                 await self.definitions.catch_up()
         return self.snapshot
@@ -217,7 +217,7 @@ class Transaction(Reader):
     def try_newest(self, key: bytes) -> Entry | None:
         """The row that a READ COMMITTED statement sees if it reads nothing but `key`; None when it takes `get`.
 
-        Its snapshot is this moment, in which the newest committed version is the one to be seen: none is drawn.
+        Its snapshot is this moment, in which the newest committed version is the one to be seen: none is allocated.
         """
         values = self.writes.values
         if values and key in values:

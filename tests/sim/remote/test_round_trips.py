@@ -77,7 +77,7 @@ async def a_replica_lags_behind_its_read_index(cluster: Cluster) -> None:
     assert await far.value(BY_NAME) == 1
 
 
-async def a_commit_is_under_way_when_the_snapshot_is_drawn(cluster: Cluster) -> None:
+async def a_commit_is_under_way_when_the_snapshot_is_allocated(cluster: Cluster) -> None:
     near, far = await clients(cluster)
     held = cluster.hold("raft", to=1, count=None)
     update = near.start("UPDATE parent SET n = 1 WHERE id = 7")
@@ -147,12 +147,12 @@ async def a_transaction_deletes_the_parent_that_it_has_locked(cluster: Cluster) 
 
 MUTANTS = {
     a_replica_lags_behind_its_read_index: (Shard.expect, "(timestamp, index), timestamp", "(timestamp, 0), timestamp"),
-    a_commit_is_under_way_when_the_snapshot_is_drawn: (
+    a_commit_is_under_way_when_the_snapshot_is_allocated: (
         reads._read_index,
         " and leader.closed_below(timestamp) == timestamp",
         "",
     ),
-    the_answer_with_the_value_is_lost: (locking.lock_next, "holder.drawn is None", "True"),
+    the_answer_with_the_value_is_lost: (locking.lock_next, "holder.allocated is None", "True"),
     a_row_that_waits_holds_no_parent: (RowLocks.take, "self.drop_ahead()", "pass"),
     a_parent_goes_after_its_lock_was_rolled_back: (RowLocks.restore, "self.referenced.discard(key)", "pass"),
     a_transaction_deletes_the_parent_that_it_has_locked: (

@@ -207,8 +207,8 @@ def test_timestamps_grow_inside_the_window_and_follow_the_clock():
     oracle = TimestampOracle(100)
     assert oracle.try_next(5) is None, "nothing above the durable window"
     oracle.extend(110)
-    drawn = [oracle.try_next(wall) for wall in (0, 104, 0, 500, 110, 0)]
-    assert drawn == [101, 104, 105, None, 110, None]
+    allocated = [oracle.try_next(wall) for wall in (0, 104, 0, 500, 110, 0)]
+    assert allocated == [101, 104, 105, None, 110, None]
     assert TimestampOracle(oracle.window).last == 110
 
 

@@ -23,7 +23,7 @@ async def test_a_commit_under_way_is_not_closed(store):
     commit = PendingCommit(TxnId(1), Timestamp(30), [A])
     commit.end()  # or the leader would take it for an orphan
     assert store.router.shard_of(A).leader.pending.add(commit)
-    assert (await closed_now(store.services)).timestamp == 30, "its process may have drawn any later timestamp"
+    assert (await closed_now(store.services)).timestamp == 30, "its process may have allocated any later timestamp"
     commit.timestamp = Timestamp(40)
     assert (await closed_now(store.services)).timestamp == 39
 

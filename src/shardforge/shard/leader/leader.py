@@ -26,7 +26,7 @@ from shardforge.shard.leader.garbage import Superseded
 from shardforge.shard.leader.locks import LockStrength, LockTable
 from shardforge.shard.leader.lone_changes import LoneChanges
 from shardforge.shard.leader.marks import PendingCommit, Phase
-from shardforge.shard.leader.messages import Describe, Drawn, Location, MovedError
+from shardforge.shard.leader.messages import Describe, Location, MovedError, NextLocked
 from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.leader.request_rate import RequestRate
@@ -70,7 +70,7 @@ class Holder:
         """The last of its numbered calls."""
         self.locks: KeyTable[int] = KeyTable()
         """The rows that it holds or waits for, each with the version that a write would replace."""
-        self.drawn: tuple[int, Drawn] | None = None
+        self.allocated: tuple[int, NextLocked] | None = None
         """The step and the answer of its last `LockNext`, which may come again."""
         self.writes: Sequence[KeyValue] = ()
         self.streamed: KeyTable[bool] | None = None
@@ -99,7 +99,7 @@ class Leader(ShardReader):
         self.oracle = leaders.oracle
         self.term = replica.led_term
         self.tenure = Timestamp(0)
-        """The timestamp that it drew at its beginning. Nobody knows of it before."""
+        """The timestamp that it allocated at its beginning. Nobody knows of it before."""
         self.lock_epoch = Timestamp(0)
         """The timestamp of the last reclaim that counted."""
         self.open = False
@@ -128,7 +128,7 @@ class Leader(ShardReader):
         self.changed = Signal()
         """Sent when it opens or ends, when its files are repaired, and when a holder's command or commit has ended."""
         self._leased = 0
-        """The lease was held at some moment after this timestamp was drawn."""
+        """The lease was held at some moment after this timestamp was allocated."""
         self._keys_asked = 0
         self._fragmented = 0
 
@@ -161,7 +161,7 @@ class Leader(ShardReader):
     # ---- reads -----------------------------------------------------------------------------------
 
     def reads_at(self, timestamp: int) -> bool:
-        """Whether the engine and the marks have every commit up to a timestamp that was drawn."""
+        """Whether the engine and the marks have every commit up to a timestamp that was allocated."""
         if timestamp > self._leased:
             if not self.lease.held():
                 return False
@@ -188,7 +188,7 @@ class Leader(ShardReader):
         return (commit.timestamp, intent.value) if intent is not None and intent.txn == commit.txn else None
 
     def closed_below(self, timestamp: Timestamp) -> Timestamp:
-        """The newest timestamp, up to one that was drawn, whose commits are all in the engine. It takes the lease."""
+        """The newest timestamp, up to an allocated one, whose commits are all in the engine. It takes the lease."""
         self.oracle.hear(timestamp)
         for commit in self.pending.commits.values():
             timestamp = min(timestamp, Timestamp(commit.timestamp - 1) if commit.timestamp else commit.floor)

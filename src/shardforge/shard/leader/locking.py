@@ -12,12 +12,12 @@ from shardforge.shard.leader.locks import CONFLICTS, LockStrength
 from shardforge.shard.leader.messages import (
     DONE,
     Done,
-    Drawn,
     Granted,
     LockFree,
     LockNext,
     LockRow,
     LockWaitPolicy,
+    NextLocked,
     Unlock,
 )
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
@@ -29,7 +29,7 @@ VERDICT_SECONDS: Final = 2.0
 REMINDER_SECONDS: Final = 0.1
 
 NextKey: TypeAlias = Callable[[bytes], tuple[int, bytes] | None]
-"""Draws a value of a serial primary key without waiting, and returns it with its row's key."""
+"""Allocates a value of a serial primary key without waiting, and returns it with its row's key."""
 
 
 def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
@@ -47,15 +47,15 @@ def lock_free(leader: Leader, call: LockFree) -> Granted:
     return _take_free(leader, _at_step(leader, call.txn, call.step), call.keys, call.strength)
 
 
-def lock_next(leader: Leader, call: LockNext) -> Drawn:
+def lock_next(leader: Leader, call: LockNext) -> NextLocked:
     """Take a sequence's value and lock its key. A copy of the call gets the same value."""
     holder = _at_step(leader, call.txn, call.step)
-    if holder.drawn is None or holder.drawn[0] != call.step:
-        drawn, span = leader.leaders.next_key(call.serial), leader.descriptor.span
-        keys = [drawn[1]] if drawn is not None and span.start <= drawn[1] < span.end else []
+    if holder.allocated is None or holder.allocated[0] != call.step:
+        allocated, span = leader.leaders.next_key(call.serial), leader.descriptor.span
+        keys = [allocated[1]] if allocated is not None and span.start <= allocated[1] < span.end else []
         granted = _take_free(leader, holder, keys, LockStrength.UPDATE)
-        holder.drawn = call.step, Drawn(None if drawn is None else drawn[0], keys, granted)
-    return holder.drawn[1]
+        holder.allocated = call.step, NextLocked(None if allocated is None else allocated[0], keys, granted)
+    return holder.allocated[1]
 
 
 def _take_free(leader: Leader, holder: Holder, keys: Sequence[bytes], strength: LockStrength) -> Granted:

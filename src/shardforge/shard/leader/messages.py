@@ -242,7 +242,7 @@ class Measured(Answer, frozen=True, tag=151):
 
 
 class Close(Call["ClosedAt"], frozen=True, tag=6):
-    """Closes a timestamp that was drawn before. Without `wait`, commits under way may close only an earlier one."""
+    """Closes a timestamp that was allocated before. Without `wait`, commits under way may close only an earlier one."""
 
     timestamp: Timestamp
     wait: bool
@@ -312,15 +312,15 @@ class Granted(Answer, frozen=True, tag=110):
     rows: Sequence[tuple[bool, Entry] | None]
 
 
-class LockNext(TxnCall["Drawn"], frozen=True, tag=24):
-    """Draws a sequence's next value, and locks the key of the new row that gets it. It is new in version 0.4."""
+class LockNext(TxnCall["NextLocked"], frozen=True, tag=24):
+    """Allocates a sequence's next value, and locks the key of the new row that gets it. It is new in version 0.4."""
 
     step: int
     serial: bytes
     """What `NextKey` takes."""
 
 
-class Drawn(Answer, frozen=True, tag=114):
+class NextLocked(Answer, frozen=True, tag=114):
     value: int | None
     """None: the leader's process has no value at hand."""
     keys: Sequence[bytes]

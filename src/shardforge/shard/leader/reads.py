@@ -1,6 +1,6 @@
 """The calls that read. A reader waits for every mark that may end up at or before its timestamp (rule R2).
 
-Whatever is marked after a call has come draws a later timestamp, so one look at the marks is enough.
+Whatever is marked after a call has come allocates a later timestamp, so one look at the marks is enough.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def _read_index(leader: Leader, timestamp: Timestamp) -> int:
 
 
 def read_index_for(reader: NodeId, leader: Leader | None, tenure: int, timestamp: Timestamp) -> int:
-    """The read index of a timestamp that was just drawn, or 0. The reader's replica is told to apply that entry."""
+    """The read index of a timestamp that was just allocated, or 0. The reader's replica is told to apply that entry."""
     if leader is None or leader.tenure != tenure or not leader.reads_at(timestamp):
         return 0
     index = _read_index(leader, timestamp)

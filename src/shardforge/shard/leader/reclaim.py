@@ -57,7 +57,7 @@ LIVING: Final = Method("shard.living", list[TxnId], list[TxnId], ANSWER_SECONDS)
 
 
 async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
-    """Find the shard's intents, draw the tenure, reclaim the locks, and open. `former`: the node that led before."""
+    """Find the shard's intents, allocate the tenure, reclaim the locks, and open. `former`: the previous leader."""
     leaders, attempts = leader.leaders, count()
 
     def failed(error: DatabaseError) -> bool:
@@ -100,7 +100,7 @@ async def _take_office(leader: Leader, *, first: bool) -> None:
         await preemptible(recover_marks(leader, leader.leaders.blocking))
         await run_preemptible(recover_receipts, leader, leader.receipts)
     tenure = await leader.oracle.reach(INFINITY)  # the shard may hold the rows of a reserved timestamp
-    while not leader.lease.held():  # so the next leader draws a later one
+    while not leader.lease.held():  # so the next leader allocates a later one
         await leader.leaders.host.heard()
     leader.tenure, replica.prepared = tenure, leader.prepared
 

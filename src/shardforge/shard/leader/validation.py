@@ -1,6 +1,6 @@
-"""Rule R3: after its timestamp is drawn, a transaction's locks still stand, and what it has read is unchanged.
+"""Rule R3: after its timestamp is allocated, a transaction's locks still stand, and what it has read is unchanged.
 
-Others run amid the check of many rows. That does no harm: whoever sets a mark meanwhile draws a later timestamp.
+Others run amid the check of many rows. That does no harm: whoever sets a mark meanwhile allocates a later timestamp.
 """
 
 from __future__ import annotations

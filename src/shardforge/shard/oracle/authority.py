@@ -164,14 +164,14 @@ class Authority:
             if old >= state.timeline.segments[0]:
                 break
             state.meta.defer(forgetting(old), lambda _: None)  # the next controller finds one that has stayed
-        self.on_timeline(state.timeline)  # before this process draws another timestamp
+        self.on_timeline(state.timeline)  # before this process allocates another timestamp
         state.timestamps.record(segment)
         self._extended.send()
 
     # ---- timestamps ------------------------------------------------------------------------------
 
     def try_next(self) -> Timestamp | None:
-        """A timestamp above all given before; None if it takes `draw`."""
+        """A timestamp above all given before; None if it takes `allocate`."""
         state = self.state
         if state is None or not state.lease.held():
             return None
@@ -198,10 +198,10 @@ class Authority:
             state.timestamps.extend(bound)
             self._extended.send()
 
-    def draw(self, call: Allocate) -> News | Coroutine[Any, Any, News]:
+    def allocate(self, call: Allocate) -> News | Coroutine[Any, Any, News]:
         """See `Allocate`."""
         self.requests += 1
-        return self._try_allocate(call) or self._draw_later(call)
+        return self._try_allocate(call) or self._allocate_later(call)
 
     def _try_allocate(self, call: Allocate) -> News | None:
         state = self.state
@@ -211,13 +211,13 @@ class Authority:
             state.timestamps.reach(call.after, state.time.steady_us())
         numbers: list[int] = []
         for _ in range(call.count):
-            drawn = self.try_next()
-            if drawn is None:
+            allocated = self.try_next()
+            if allocated is None:
                 return None
-            numbers.append(drawn)
+            numbers.append(allocated)
         return self._news(state, numbers, call)
 
-    async def _draw_later(self, call: Allocate) -> News:
+    async def _allocate_later(self, call: Allocate) -> News:
         while True:
             await self._leased()
             news = self._try_allocate(call)
@@ -227,7 +227,7 @@ class Authority:
 
     async def reserve(self, call: Reserve) -> News:
         """See `Reserve`."""
-        await self._draw_later(Allocate(0, 1))  # the distance counts from the clock
+        await self._allocate_later(Allocate(0, 1))  # the distance counts from the clock
         state = await self._leased()
         reserved = state.timestamps.reserve(call.distance_us)
         return self._news(state, [] if reserved is None else [reserved])
@@ -275,7 +275,7 @@ class Authority:
 
     def _enrolled(self, state: ControllerState, waiter: asyncio.Future[Outcome], outcome: Outcome) -> None:
         if outcome is Outcome.APPLIED:
-            self.on_roster(state.meta.ledger.roster)  # before this process draws another timestamp
+            self.on_roster(state.meta.ledger.roster)  # before this process allocates another timestamp
         settle(waiter, outcome)
         state.enrolling = False
         self._roster_settled.send()

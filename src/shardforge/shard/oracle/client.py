@@ -50,13 +50,13 @@ class Oracle:
 
     def __init__(self, authority: Authority, client: ShardClient, tasks: Tasks) -> None:
         self.last = Timestamp(0)
-        """The newest timestamp that this process has heard of. Every one that is drawn from now on is above it."""
+        """The newest timestamp that this process has heard of. Every one that is allocated from now on is above it."""
         self.roster = Roster()
         self.members: dict[int, NodeId] = {}
         """Those of the roster."""
         self.horizon = Horizon()
         self.timeline = Timeline()
-        """It dates every timestamp that this process has drawn."""
+        """It dates every timestamp that this process has allocated."""
         self.listeners: list[Callable[[], None]] = []
         """Each is called when the roster has changed."""
         self._authority = authority
@@ -85,7 +85,7 @@ class Oracle:
 
     @property
     def present(self) -> Timestamp:
-        """The timestamp by which ages are counted. Only at the controller does it move on while nobody draws one."""
+        """The timestamp by which ages are counted. Only at the controller does it move on without allocations."""
         return self._authority.present() or self._dated
 
     def age_us(self, timestamp: int) -> int:
@@ -109,7 +109,7 @@ class Oracle:
         self.timeline = timeline
 
     def hear(self, timestamp: int) -> None:
-        """Somebody has drawn this timestamp."""
+        """Somebody has allocated this timestamp."""
         if timestamp > self.last:
             self.last = Timestamp(timestamp)
 
@@ -130,8 +130,8 @@ class Oracle:
     async def _news(self, call: Call[News]) -> News:
         if self._authority.state is not None and isinstance(call, Allocate):  # the meta shard's tenure begins with one
             with suppress(MovedError):
-                drawn = self._authority.draw(call)
-                return drawn if isinstance(drawn, News) else await drawn
+                allocated = self._authority.allocate(call)
+                return allocated if isinstance(allocated, News) else await allocated
         return await self._client.ask_at(META_START, call)
 
     def _take(self, news: News) -> None:
@@ -147,16 +147,16 @@ class Oracle:
 
     def try_next(self) -> Timestamp | None:
         """A timestamp above all given before; None if `next` must be awaited."""
-        drawn = self._authority.try_next()
-        if drawn is not None:
-            self.last = drawn
-        return drawn
+        allocated = self._authority.try_next()
+        if allocated is not None:
+            self.last = allocated
+        return allocated
 
     async def next(self) -> Timestamp:
         """A timestamp above all given before."""
-        drawn = self.try_next()
-        if drawn is not None:
-            return drawn
+        allocated = self.try_next()
+        if allocated is not None:
+            return allocated
         later: Later[Sequence[Timestamp]] = Later()
         self.allocate(1, later.settle)
         return (await later.wait())[0]
@@ -179,7 +179,7 @@ class Oracle:
         self._reading = True
         return await self.next()
 
-    def _draw(self, count: int, after: int = 0, shards: Sequence[Shard] = ()) -> Allocate:
+    def _allocation(self, count: int, after: int = 0, shards: Sequence[Shard] = ()) -> Allocate:
         tenures = [(shard.id, shard.tenure) for shard in shards]
         return Allocate(
             self.roster.version, count, Timestamp(after), self.timeline.newest, self._client.host.node, tenures
@@ -195,7 +195,7 @@ class Oracle:
             self._send(request)
 
     def _send(self, request: _Request) -> None:
-        call = self._draw(sum([count for count, _ in request.replies]), 0, request.shards)
+        call = self._allocation(sum([count for count, _ in request.replies]), 0, request.shards)
         reply = partial(self._answered, request)
         if self._stopped:
             reply(ConsensusError("the node is stopping"))
@@ -231,7 +231,7 @@ class Oracle:
 
     async def refresh(self) -> Timestamp:
         """Learn the present roster, and return the last timestamp that was given. It costs the controller no entry."""
-        await self.ask(self._draw(0))
+        await self.ask(self._allocation(0))
         return self.last
 
     async def reserve(self, distance_us: int) -> Timestamp | None:
@@ -240,8 +240,8 @@ class Oracle:
         return Timestamp(numbers[0]) if numbers else None
 
     async def reach(self, reserved: Timestamp) -> Timestamp:
-        """Draw a timestamp above one that was reserved; INFINITY stands for any."""
-        return Timestamp((await self.ask(self._draw(1, reserved)))[0])
+        """Allocate a timestamp above one that was reserved; INFINITY stands for any."""
+        return Timestamp((await self.ask(self._allocation(1, reserved)))[0])
 
     async def report_exit(self, incarnation: int) -> None:
         """Have a process declared dead at once. Requires: it has exited."""

@@ -61,14 +61,14 @@ class TimestampOracle:
 
     def try_next(self, time_us: int) -> Timestamp | None:
         """The next number, or None when a window or a segment must be made durable first."""
-        drawn: int = timestamp_in(self._segment, time_us)
-        if drawn <= self._last:
-            drawn = self._last + 1
-        if drawn == self._reserved:
-            drawn += 1
-        if drawn > self._window or self.unrecorded is not None:
+        allocated: int = timestamp_in(self._segment, time_us)
+        if allocated <= self._last:
+            allocated = self._last + 1
+        if allocated == self._reserved:
+            allocated += 1
+        if allocated > self._window or self.unrecorded is not None:
             return None
-        self._last = Timestamp(drawn)
+        self._last = Timestamp(allocated)
         return self._last
 
     def reserve(self, distance_us: int) -> Timestamp | None:

@@ -1,4 +1,4 @@
-"""Numbers that were drawn for rows to come: the next values of a sequence."""
+"""Numbers that were allocated for rows to come: the next values of a sequence."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ async def engine_copies(
     work: Work,
     fetch_bytes: int = INFINITY,
 ) -> tuple[ShardCopy, ...]:
-    """Copies of a table's rows in ascending spans, with every commit on the table up to a timestamp that was drawn.
+    """Copies of a table's rows in ascending spans, with every commit on the table up to a timestamp that was allocated.
 
     They end before the spans do once `fetch_bytes` have come from other nodes. Raises: 57P03, StorageError.
     """

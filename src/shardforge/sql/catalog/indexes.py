@@ -38,7 +38,7 @@ NEAREST: Final = ("ivfflat", "hnsw")
 class Index(msgspec.Struct, frozen=True):
     """An index; the primary one holds the rows themselves.
 
-    `number` is its part in keys: 1 for the primary one, else its oid, or another one that REINDEX draws. No other
+    `number` is its part in keys: 1 for the primary one, else its oid, or another one that REINDEX allocates. No other
     index of the table ever has it. What a failed CREATE INDEX wrote is removed later, and must not be where the next
     one writes. (Indexes made by release 0.1.0 count from 2.)
     """

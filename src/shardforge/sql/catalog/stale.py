@@ -1,8 +1,8 @@
 """The catalog of a node that serves stale reads, as of the closed timestamp that it reads at.
 
-The two move on together and without waiting (`follow`), so a statement that is bound to the current snapshot and draws
-its timestamp without yielding reads with the schema of that timestamp. Snapshots are immutable: a transaction that
-stays at an older timestamp keeps the one of that time.
+The two move on together and without waiting (`follow`), so a statement that is bound to the current snapshot and
+allocates its timestamp without yielding reads with the schema of that timestamp. Snapshots are immutable: a transaction
+that stays at an older timestamp keeps the one of that time.
 """
 
 from __future__ import annotations

@@ -181,7 +181,7 @@ class Planning(Protocol):
         ...
 
     async def renew(self, transaction: Transaction) -> bool:
-        """Draw the snapshot, unless there is one. Returns whether `executable` is another one now. Raises: 40001."""
+        """Take the snapshot, unless there is one. Returns whether `executable` is another one now. Raises: 40001."""
         ...
 
 
@@ -271,7 +271,7 @@ class Run:
         return reader
 
     async def replanned(self) -> bool:
-        """Whether the statement has another plan for its next snapshot, which is drawn now."""
+        """Whether the statement has another plan for its next snapshot, which is allocated now."""
         return self.planning is not None and await self.planning.renew(self.transaction)
 
     @property

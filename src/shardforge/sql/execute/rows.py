@@ -51,7 +51,7 @@ _HARMLESS: Final = frozenset(
 
 
 def has_effects(values: Any) -> bool:
-    """Whether evaluating may leave a trace: a lock, a written row, a number drawn from a sequence."""
+    """Whether evaluating may leave a trace: a lock, a written row, a number allocated from a sequence."""
     calls = (node for node in walk.nodes(values) if isinstance(node, tree.Call))
     return any(call.volatile == "v" and (call.proc >= FIRST_USER_OID or call.name not in _HARMLESS) for call in calls)
 

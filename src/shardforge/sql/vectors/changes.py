@@ -95,7 +95,7 @@ class ChangedKeys:
             self.doubt(gap.until)
 
     def begin_scan(self) -> None:
-        """Keep keys from now on. The scan draws its timestamp after this."""
+        """Keep keys from now on. The scan allocates its timestamp after this."""
         self.lost = False
 
     def scanned(self, at: Timestamp) -> None:

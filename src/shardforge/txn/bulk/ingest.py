@@ -92,7 +92,7 @@ class Moment:
 
 @asynccontextmanager
 async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIterator[Moment]:
-    """Draw a timestamp. As long as this lasts, nobody who reads versions by their time passes it in these spans."""
+    """Allocate a timestamp. As long as this lasts, nobody who reads versions by their time passes it in these spans."""
     transaction, router = coordinator.begin(Isolation.READ_COMMITTED), coordinator.router
     transaction.row_locks.abandoned = True  # the statement may be cancelled amid any call
     try:

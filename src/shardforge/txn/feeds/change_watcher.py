@@ -123,7 +123,7 @@ class ChangeWatcher:
     # ---- hints -----------------------------------------------------------------------------------
 
     async def pull(self, timestamp: Timestamp, marked_max: int | None = None) -> list[bytes] | None:
-        """Deliver the commits up to a timestamp that was drawn, and perhaps later ones.
+        """Deliver the commits up to a timestamp that was allocated, and perhaps later ones.
 
         With `marked_max` it waits for no commit under way, and returns their keys; None where a shard has more.
         """

@@ -111,7 +111,7 @@ class Feed:
             old.close()
 
     async def fill(self, until: Timestamp, *, any_number: bool = True) -> None:
-        """Find all commits up to a timestamp that was drawn. Without `any_number` it may raise UnknownChangesError."""
+        """Find all commits up to an allocated timestamp. Without `any_number` it may raise UnknownChangesError."""
         await self._watcher.pull(until)
         if not any_number and self.position < until and self.backlog is None:
             raise UnknownChangesError

@@ -90,7 +90,7 @@ class ProtectedTimestamps:
             leader = self._coordinator.router.shard_of(PROTECTED_START).local
             if leader is None:
                 continue
-            try:  # a transaction would draw timestamps in an idle cluster
+            try:  # a transaction would allocate timestamps in an idle cluster
                 stored = leader.applied.newest_in(PROTECTED_START, _PROTECTED_END)
                 rows = {_name_of(key): decode_protected(value) for key, value in stored}
                 self._notice(rows)

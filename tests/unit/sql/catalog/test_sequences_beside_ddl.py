@@ -18,10 +18,10 @@ ANYWHERE = pytest.mark.parametrize("connect", ["connect", "connect_to_leader"])
 
 async def clients(both, connect):
     """One that alters the sequence, and one that has had its first two values."""
-    altering, drawing = await both.connect_to_leader(), await getattr(both, connect)()
+    altering, allocating = await both.connect_to_leader(), await getattr(both, connect)()
     await altering.execute("CREATE SEQUENCE s")
-    assert [await drawing.fetchval(NEXT) for _ in range(2)] == [1, 2]
-    return altering, drawing
+    assert [await allocating.fetchval(NEXT) for _ in range(2)] == [1, 2]
+    return altering, allocating
 
 
 async def waiting(both, statement):
@@ -38,11 +38,11 @@ async def waiting(both, statement):
 )
 async def test_nextval_waits_for_alter_sequence_and_goes_on_without_a_gap(connect, change, end, value):
     async with pair() as both:
-        altering, drawing = await clients(both, connect)
+        altering, allocating = await clients(both, connect)
         await altering.execute(f"BEGIN; ALTER SEQUENCE s {change}")
-        drawn = await waiting(both, drawing.fetchval(NEXT))
+        allocated = await waiting(both, allocating.fetchval(NEXT))
         await altering.execute(end)
-        assert [await drawn, await altering.fetchval(NEXT), await drawing.fetchval(NEXT)] == [
+        assert [await allocated, await altering.fetchval(NEXT), await allocating.fetchval(NEXT)] == [
             value,
             value + 1,
             value + 2,
@@ -52,9 +52,9 @@ async def test_nextval_waits_for_alter_sequence_and_goes_on_without_a_gap(connec
 @ANYWHERE
 async def test_setval_sets_the_sequence_as_it_is_altered(connect):
     async with pair() as both:
-        altering, drawing = await clients(both, connect)
+        altering, allocating = await clients(both, connect)
         await altering.execute(ALTER)
-        setting = await waiting(both, drawing.fetchval("SELECT setval('s', 70)"))
+        setting = await waiting(both, allocating.fetchval("SELECT setval('s', 70)"))
         await altering.execute("COMMIT")
         await setting
         assert await altering.fetchval(NEXT) == 71
@@ -63,45 +63,45 @@ async def test_setval_sets_the_sequence_as_it_is_altered(connect):
 @ANYWHERE
 async def test_a_dropped_sequence_gives_nothing(connect):
     async with pair() as both:
-        altering, drawing = await clients(both, connect)
+        altering, allocating = await clients(both, connect)
         await altering.execute("BEGIN; DROP SEQUENCE s")
-        drawn = await waiting(both, drawing.fetchval(NEXT))
+        allocated = await waiting(both, allocating.fetchval(NEXT))
         await altering.execute("COMMIT")
         with pytest.raises(asyncpg.UndefinedTableError):
-            await drawn
+            await allocated
 
 
 @ANYWHERE
 async def test_the_wait_ends_at_the_lock_timeout(connect):
     async with pair() as both:
-        altering, drawing = await clients(both, connect)
-        await drawing.execute("SET lock_timeout = 1")
+        altering, allocating = await clients(both, connect)
+        await allocating.execute("SET lock_timeout = 1")
         await altering.execute(ALTER)
         with pytest.raises(asyncpg.LockNotAvailableError):
-            await drawing.fetchval(NEXT)
+            await allocating.fetchval(NEXT)
 
 
 @ANYWHERE
 async def test_the_wait_is_seen_as_a_part_of_a_deadlock(connect):
     async with pair() as both:
-        altering, drawing = await clients(both, connect)
+        altering, allocating = await clients(both, connect)
         await altering.execute("CREATE TABLE t (id int PRIMARY KEY)")
-        await drawing.execute("BEGIN; INSERT INTO t VALUES (1)")
+        await allocating.execute("BEGIN; INSERT INTO t VALUES (1)")
         await altering.execute(ALTER)
-        drawn = await waiting(both, drawing.fetchval(NEXT))
+        allocated = await waiting(both, allocating.fetchval(NEXT))
         with pytest.raises(asyncpg.DeadlockDetectedError):
             await altering.execute("INSERT INTO t VALUES (1)")
-        assert await drawn == 3
+        assert await allocated == 3
 
 
-async def test_a_cursor_from_before_draws_from_the_altered_sequence():
+async def test_a_cursor_from_before_allocates_from_the_altered_sequence():
     async with pair() as both:
-        altering, drawing = await clients(both, "connect_to_leader")
-        await drawing.execute("BEGIN; DECLARE c CURSOR FOR SELECT nextval('s') FROM generate_series(1, 9000)")
-        values = [row[0] for row in await drawing.fetch("FETCH 1 FROM c")]
+        altering, allocating = await clients(both, "connect_to_leader")
+        await allocating.execute("BEGIN; DECLARE c CURSOR FOR SELECT nextval('s') FROM generate_series(1, 9000)")
+        values = [row[0] for row in await allocating.fetch("FETCH 1 FROM c")]
         await altering.execute(f"{ALTER}; COMMIT")
         values.append(await altering.fetchval(NEXT))
-        values += [row[0] for row in await drawing.fetch("FETCH ALL FROM c")]
+        values += [row[0] for row in await allocating.fetch("FETCH ALL FROM c")]
         assert len(set(values)) == 9001
 
 

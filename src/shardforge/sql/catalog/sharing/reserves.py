@@ -78,10 +78,10 @@ class Reserve:
         self.answers: dict[int, tuple[int, tuple[int, int]]] = {}
         """The number and the answer of each process's last request, which may come again."""
         self._end: int | None = None
-        """The stored position, while values that were drawn before it may be given back."""
+        """The stored position, while values that were allocated before it may be given back."""
         self._ahead = CACHE_AHEAD
 
-    async def draw(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
+    async def allocate(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
         """The first of the next values, and how many there are, which may be fewer. Raises: 2200H."""
         if not self.count:
             await self._reserve(sequence, max(wanted, sequence.cache, self._ahead))
@@ -103,7 +103,7 @@ class Reserve:
         self.next, self.count = first, count
 
     def give_back(self, sequence: Sequence, first: int, count: int) -> None:
-        """Values that were drawn and not used are the next ones, unless others have drawn since."""
+        """Values that were allocated and not used are the next ones, unless others have allocated since."""
         if self._end is not None and self.next == first + count * sequence.increment:
             self.next, self.count = first, self.count + count
 

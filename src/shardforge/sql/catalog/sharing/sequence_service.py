@@ -35,13 +35,13 @@ if TYPE_CHECKING:
     from shardforge.txn.store import Store
 
 _ONE_BY_ONE: Final = 4
-"""A statement that does not know its rows draws so many values singly, and then as many as it has used."""
+"""A statement that does not know its rows allocates so many values singly, and then as many as it has used."""
 _SPARE_NS: Final = 200_000_000
 """Older spares are not used, so the values of a long statement stay near those of others."""
 
 
 class _Action(enum.IntEnum):
-    DRAW = 1
+    ALLOCATE = 1
     GIVE_BACK = 2
     SET = 3
     POSITION = 4
@@ -70,14 +70,14 @@ SEQUENCE: Final = Method("catalog.sequence", _Request, tuple[int, int], seconds=
 class _Spare:
     sequence: Sequence
     statement_us: int
-    drawn_ns: int
+    allocated_ns: int
     next: int
     count: int
     used: int = 0
 
 
 class Spares:
-    """The values that one session has drawn ahead of its statement's rows."""
+    """The values that one session has allocated ahead of its statement's rows."""
 
     __slots__ = ("by_storage", "rows")
 
@@ -88,7 +88,7 @@ class Spares:
 
 
 class SequenceStore:
-    """The sequences as one process sees them. Who draws or sets has locked the sequence, but for `take`."""
+    """The sequences as one process sees them. Who allocates or sets has locked the sequence, but for `take`."""
 
     def __init__(self, coordinator: Coordinator, locks: TableLocks) -> None:
         self._coordinator = coordinator
@@ -127,38 +127,38 @@ class SequenceStore:
 
     async def next(self, spares: Spares, statement_us: int, sequence: Sequence) -> int:
         """The next value for a session's statement. Raises: 2200H."""
-        assert self._peers is not None, "sessions that read the past draw nothing"
+        assert self._peers is not None, "sessions that read the past allocate nothing"
         spare, clock = spares.by_storage.get(sequence.storage_id), self._peers.clock
         if spare is not None and (
-            spare.statement_us != statement_us or clock.monotonic_ns() - spare.drawn_ns > _SPARE_NS
+            spare.statement_us != statement_us or clock.monotonic_ns() - spare.allocated_ns > _SPARE_NS
         ):
             self._give_back(spare)
             spare = None
         if self._reserve_of(sequence) is not None:
-            return (await self._ask(sequence, _Action.DRAW, 0, 1))[0]
+            return (await self._ask(sequence, _Action.ALLOCATE, 0, 1))[0]
         if spare is None or not spare.count:
             used = 0 if spare is None else spare.used
             wanted = spares.rows or (1 if used < _ONE_BY_ONE else min(used, MOST_AHEAD))
-            first, drawn = await self._ask(sequence, _Action.DRAW, 0, wanted)
-            spare = _Spare(sequence, statement_us, clock.monotonic_ns(), first, drawn, used)
+            first, allocated = await self._ask(sequence, _Action.ALLOCATE, 0, wanted)
+            spare = _Spare(sequence, statement_us, clock.monotonic_ns(), first, allocated, used)
             self._keep(spares, spare)
         spare.next += sequence.increment
         spare.count -= 1
         spare.used += 1
         return spare.next - sequence.increment
 
-    def draws_at(self, shard: Shard, spares: Spares, statement_us: int, sequence: Sequence) -> bool:
+    def allocates_at(self, shard: Shard, spares: Spares, statement_us: int, sequence: Sequence) -> bool:
         """Whether a session's next value takes a message to the process that leads a shard."""
         if self._store is None or sequence.temporary_session:
             return False
         spare = spares.by_storage.get(sequence.storage_id)
         if spare is not None and (spare.count or spare.statement_us == statement_us):
-            return False  # a loop draws many values at once
+            return False  # a loop allocates many values at once
         services = self._store.services
         remote = shard.local is None and shard.node == services.controller
         return remote and services.host.gate.allows(ClusterVersion.V0_4)
 
-    async def draw_with_locks(
+    async def allocate_with_locks(
         self,
         spares: Spares,
         statement_us: int,
@@ -167,8 +167,8 @@ class SequenceStore:
         lock: Callable[[Serial], Awaitable[int | None]],
         sequence: Sequence,
     ) -> None:
-        """Let the message of `lock` fetch the value that `next` will give. Requires: `draws_at`."""
-        assert self._peers is not None, "sessions that read the past draw nothing"
+        """Let the message of `lock` fetch the value that `next` will give. Requires: `allocates_at`."""
+        assert self._peers is not None, "sessions that read the past allocate nothing"
         value = await lock(Serial(shard, pack((sequence, key))))
         if value is not None:
             self._keep(spares, _Spare(sequence, statement_us, self._peers.clock.monotonic_ns(), value, 1))
@@ -193,10 +193,10 @@ class SequenceStore:
             if sequence.storage_id in spares.by_storage:
                 self._give_back(spares.by_storage[sequence.storage_id])
 
-    async def draw(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
+    async def allocate(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
         """Many values for one statement: the first, and how many there are, which may be fewer. Raises: 2200H."""
         self._recall(sequence)
-        return await self._ask(sequence, _Action.DRAW, 0, wanted)
+        return await self._ask(sequence, _Action.ALLOCATE, 0, wanted)
 
     def give_back(self, sequence: Sequence, first: int, values: int) -> asyncio.Future[Any] | None:
         """See `Reserve.give_back`. Returns the future of the controller's answer, if that is another process."""
@@ -249,7 +249,7 @@ class SequenceStore:
                 queue.popleft()
                 continue
             head = queue[0][0]
-            together = list(takewhile(lambda entry: entry[0].action is _Action.DRAW, queue)) or [queue[0]]
+            together = list(takewhile(lambda entry: entry[0].action is _Action.ALLOCATE, queue)) or [queue[0]]
             total = sum(request.count for request, _ in together)
             request = _Request(next(self._numbers), head.sequence, head.action, head.value, total)
             try:
@@ -258,7 +258,7 @@ class SequenceStore:
                 for _ in together:  # values that could not be given back are a gap
                     _settle(queue.popleft()[1], (0, 0) if head.action is _Action.GIVE_BACK else copy(error))
                 continue
-            if head.action is not _Action.DRAW:
+            if head.action is not _Action.ALLOCATE:
                 _settle(queue.popleft()[1], (value, left))
                 continue
             while left:  # who gets nothing stays in the queue
@@ -305,8 +305,8 @@ class SequenceStore:
 
 
 async def _carry_out(reserve: Reserve, request: _Request) -> tuple[int, int]:
-    if request.action is _Action.DRAW:
-        return await reserve.draw(request.sequence, request.count)
+    if request.action is _Action.ALLOCATE:
+        return await reserve.allocate(request.sequence, request.count)
     if request.action is _Action.POSITION:
         position = await reserve.position(request.sequence)
         return position.last, int(position.called)

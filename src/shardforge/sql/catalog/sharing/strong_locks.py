@@ -1,8 +1,8 @@
 """The strong table locks of this process's transactions, which every process has to grant.
 
-A request draws a timestamp as its ticket, and stands in the table's queue of each process in the order of tickets. It
-takes the lock in all processes or in none: if one refuses, the others take their grants back and keep its place. So a
-request that waits holds nothing, two requests never hold a part each, and a holder can still go ahead of the queue.
+A request allocates a timestamp as its ticket, and stands in the table's queue of each process in the order of tickets.
+It takes the lock in all processes or in none: if one refuses, the others take their grants back and keep its place. So
+a request that waits holds nothing, two requests never hold a part each, and a holder can still go ahead of the queue.
 """
 
 from __future__ import annotations
@@ -151,7 +151,7 @@ class StrongLocks:
                 return
 
     async def _round(self, holding: _Holding, waiter: Waiter, step: Step) -> dict[int, bool]:
-        assert waiter.ticket is not None, "it was drawn first"
+        assert waiter.ticket is not None, "it was allocated first"
         number, position = next(self._numbers), self._catalog.position
         request = Request(number, position, holding.holder, waiter.table, waiter.mode, waiter.ticket, step)
         return await self._peers.ask(REQUEST, request)

@@ -40,12 +40,12 @@ class InsertLocks:
         sequence, space = state.user.find(self._sequence), self._target.writer.primary
         key = SerialKey(range_prefix(storage_number(space.table), space.index.number), space.columns[0])
         shard = run.exec.coordinator.router.shard_of(key.prefix + b"\xff")  # new values lie at the table's end
-        if sequence is None or not store.draws_at(shard, state.spares, state.user.statement_us, sequence):
+        if sequence is None or not store.allocates_at(shard, state.spares, state.user.statement_us, sequence):
             return
         takes_long()
         lock = partial(ask_ahead, run.transaction, self._entries([given], run), self._referenced([given], run))
-        draw = partial(store.draw_with_locks, state.spares, state.user.statement_us, shard, key, lock)
-        await state.user.locked(sequence.id, draw)
+        allocate = partial(store.allocate_with_locks, state.spares, state.user.statement_us, shard, key, lock)
+        await state.user.locked(sequence.id, allocate)
 
     async def ask(self, rows: Sequence[Row], run: Run) -> list[bytes]:
         """Ask for what completed rows still need, and return the keys that they refer to."""

@@ -2,7 +2,7 @@
 
 Locks come before writes, all of a batch together: rows to change, new row keys, and every unique index key that
 appears or goes away (so that two transactions never hold the same key). Entries of other indexes need no lock of their
-own: the row's protects them. Nor does a row whose key is a number that was drawn for it.
+own: the row's protects them. Nor does a row whose key is a number that was allocated for it.
 """
 
 from __future__ import annotations

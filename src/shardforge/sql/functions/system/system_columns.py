@@ -29,7 +29,7 @@ def xid_of(number: int) -> int:
 
 @implements("pg_current_xact_id", context=True)
 def current_transaction(context: EvalContext) -> int:
-    """The number of the transaction that the statement is in. As in PostgreSQL, it is drawn when it is first needed."""
+    """The number of the transaction that the statement is in. As in PostgreSQL, it is allocated at its first use."""
     session = context.session
     if session.numbered_us != context.transaction_us:
         session.number = transaction_number(session.unique_us(), session.process_id)

@@ -274,7 +274,7 @@ class _Load:
 
     async def take(self, data: bytes, most: int, *, final: bool) -> bytes | None:
         """Store rows, `most` at most. What is returned is left for somebody else, with all that follows."""
-        numbers = await self._numbers.draw(most)
+        numbers = await self._numbers.allocate(most)
         found: Progress = await self._work.call("feed", data, final, numbers, kind=Progress)
         left = found.left or None
         if found.full or ((found.done or left) and found.rows):

@@ -64,39 +64,39 @@ def _sequence_of(expression: tree.Expression) -> int:
 
 
 class Numbers:
-    """The values of sequences that a COPY uses, drawn before its rows are read: a line at most has one."""
+    """The values of sequences that a COPY uses, allocated before its rows are read: a line at most has one."""
 
     def __init__(self, sequences: dict[int, Sequence], store: SequenceStore, state: SequenceState) -> None:
         self._store = store
         self._state = state
         self._sequences = sequences
-        self._drawn: dict[int, list[tuple[Sequence, int, int]]] = {column: [] for column in sequences}
+        self._allocated: dict[int, list[tuple[Sequence, int, int]]] = {column: [] for column in sequences}
 
-    async def draw(self, count: int) -> dict[int, list[tuple[int, int, int]]]:
+    async def allocate(self, count: int) -> dict[int, list[tuple[int, int, int]]]:
         """Take `count` more values of each sequence: (first, step, how many). Raises: 2200H."""
         found: dict[int, list[tuple[int, int, int]]] = {}
         for column, sequence in self._sequences.items():
             found[column] = []
-            await self._state.user.locked(sequence.id, partial(self._draw, column, count, found[column]))
+            await self._state.user.locked(sequence.id, partial(self._allocate, column, count, found[column]))
         return found
 
-    async def _draw(self, column: int, count: int, found: list[tuple[int, int, int]], sequence: Sequence) -> None:
+    async def _allocate(self, column: int, count: int, found: list[tuple[int, int, int]], sequence: Sequence) -> None:
         while count > 0:
-            first, some = await self._store.draw(sequence, count)
+            first, some = await self._store.allocate(sequence, count)
             found.append((first, sequence.increment, some))
-            self._drawn[column].append((sequence, first, some))
+            self._allocated[column].append((sequence, first, some))
             count -= some
 
     def used(self, rows: int) -> None:
         """Note that `rows` rows got their values, for currval and lastval. The other values are given back."""
         state, store = self._state, self._store
-        for drawn in self._drawn.values():
-            left = rows - sum(some for _, _, some in drawn)
-            for sequence, first, some in reversed(drawn):  # a sequence takes back only its latest values
+        for allocated in self._allocated.values():
+            left = rows - sum(some for _, _, some in allocated)
+            for sequence, first, some in reversed(allocated):  # a sequence takes back only its latest values
                 left += some
                 if 0 < left <= some:
                     state.current[sequence.id] = first + (left - 1) * sequence.increment
                     state.last = sequence.id
                 if left < some:
                     store.give_back(sequence, first + max(left, 0) * sequence.increment, some - max(left, 0))
-            drawn.clear()
+            allocated.clear()

@@ -91,7 +91,7 @@ class EncodedRows:
         """
         if self._ended:
             return None
-        numbers = await self._numbers.draw(wanted)
+        numbers = await self._numbers.allocate(wanted)
         if self._numbered and wanted:
             numbers[ROWID_COLUMN] = [(await self._row_numbers.rowid_block(self._storage, wanted), 1, wanted)]
         keep = self.kept or (self._unread and self._begun and not final)  # a small rest is written as it is
@@ -110,7 +110,7 @@ class EncodedRows:
         return None
 
     async def _read_by_rows(self, encoded: Encoded) -> None:
-        """Rows get their numbers in the order of the lines: none that was drawn for a later line is used before."""
+        """Rows get their numbers in the order of the lines: none that was allocated for a later line is used before."""
         self._forget_numbers()
         await self._work.call("forget_numbers")
         self._row_numbers.forget_rowids(self._storage)

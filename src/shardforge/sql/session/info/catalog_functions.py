@@ -519,7 +519,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return self._own_sequences.nextval(oid)
 
     def check_use(self, oid: int) -> None:
-        """Raises: 42501 unless the user may draw the sequence's values."""
+        """Raises: 42501 unless the user may allocate the sequence's values."""
         self._require_sequence(oid, "Uw")
 
     def currval(self, oid: int) -> int:

@@ -212,7 +212,7 @@ async def keep_slots(instance: Instance) -> None:
     while True:
         await instance.clock.sleep(TICK_SECONDS)
         leader = coordinator.router.shard_of(slots.PREFIX).local
-        try:  # a transaction would draw timestamps in an idle cluster
+        try:  # a transaction would allocate timestamps in an idle cluster
             rows = [] if leader is None else leader.applied.newest_in(slots.PREFIX, prefix_end(slots.PREFIX))
             found = [slots.decode_slot(value) for _, value in rows]
             used = {one.slot for process in await SENDING.ask_all(instance, None) for one in process} if found else ()

@@ -1,6 +1,6 @@
 """A statement's plan and its snapshot, made to fit each other (rule R9).
 
-The plan comes first, because it names the tables to lock, and the snapshot has to be newer than those locks. Drawing
+The plan comes first, because it names the tables to lock, and the snapshot has to be newer than those locks. Allocating
 the snapshot brings this process's catalog up to it (`Transaction.definitions`). If that changes anything, the statement
 is planned again.
 """
@@ -20,7 +20,7 @@ from shardforge.sql.session.transaction import as_of, older_snapshot, read_only
 from shardforge.sql.session.transaction.table_locks import locked
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
-DRAWS_MAX: Final = 4
+ALLOCATIONS_MAX: Final = 4
 """If DDL overtakes so many snapshots of one statement, it runs at the last of them with the newer catalog."""
 
 
@@ -38,15 +38,15 @@ async def made_ready(
     elif not transaction.snapshot and session.stale is None and _needs_snapshot(prepared, transaction):
         if params is not None and await _lock_only_row(session, prepared, transaction, params):
             return prepared
-        draws = 1
+        allocations = 1
         while True:
             snapshot = await transaction.read_timestamp()
             if not session.is_current(prepared):
                 prepared = await locked(session, prepared)
-            if catalog.changed <= snapshot or draws == DRAWS_MAX:
+            if catalog.changed <= snapshot or allocations == ALLOCATIONS_MAX:
                 break
             transaction.drop_snapshot()
-            draws += 1
+            allocations += 1
     if session.read_only:
         read_only.check_writes(session, prepared)
     if 0 < transaction.snapshot < catalog.changed and not transaction.as_of:
@@ -68,7 +68,7 @@ async def _lock_only_row(
 
 
 def _needs_snapshot(prepared: Prepared, transaction: Transaction) -> bool:
-    """Whether it would draw one anyway. Above READ COMMITTED a write does so, and so may the body of a function."""
+    """Whether it would allocate one anyway. Above READ COMMITTED a write does so, and so may the body of a function."""
     if prepared.reads or transaction.isolation is Isolation.READ_COMMITTED:
         return prepared.reads
     return bool(prepared.locks) or any(need.kind == "f" and need.oid >= FIRST_USER_OID for need in prepared.needs)

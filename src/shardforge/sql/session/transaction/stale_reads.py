@@ -2,7 +2,7 @@
 
 Both are read only. On a standby, a session may have a consistency level that accepts no old data. A
 statement takes the newest closed timestamp, together with the catalog of that timestamp and without waiting
-in between; what has drawn one earlier (a REPEATABLE READ transaction, a block with a cursor open) keeps both.
+in between; what has allocated one earlier (a REPEATABLE READ transaction, a block with a cursor open) keeps both.
 Invariant: a statement over tables reads at a timestamp with the schema of that timestamp, and none reads strongly.
 """
 
@@ -49,7 +49,7 @@ class StaleReading:
     def __init__(self, instance: Instance, settings: Settings, catalog: Callable[[], CatalogSnapshot]) -> None:
         self.schema: CatalogSnapshot | None = None
         """The catalog of a timestamp that the transaction keeps; None: statements are bound to the current one."""
-        self._drawn: CatalogSnapshot | None = None
+        self._allocated: CatalogSnapshot | None = None
         self._streams: WeakSet[Stream] = WeakSet()
         assert instance.stale_store is not None, "its instance is for stale reads"
         self._store = instance.stale_store
@@ -120,14 +120,14 @@ class StaleReading:
     async def begin_statement(
         self, transaction: Transaction, prepared: Prepared, refreshed: Callable[[Prepared], Prepared]
     ) -> Prepared:
-        """Draw what the statement reads at, which is bound again if the catalog of that time is another.
+        """Allocate what the statement reads at, which is bound again if the catalog of that time is another.
 
         Raises ConsensusError 57P03 when there is nothing that it accepts.
         """
         if not prepared.locks:
             return prepared
         if self._keeps(transaction):
-            self.schema = self._drawn
+            self.schema = self._allocated
             return refreshed(prepared)
         transaction.begin_statement()
         self.schema = None
@@ -136,9 +136,9 @@ class StaleReading:
         # Nothing is awaited from here on that has to wait: timestamp and catalog are of one moment.
         prepared = refreshed(prepared)
         await transaction.read_timestamp()
-        self._drawn = self._catalog()
+        self._allocated = self._catalog()
         if transaction.isolation is not Isolation.READ_COMMITTED:
-            self.schema = self._drawn
+            self.schema = self._allocated
         return prepared
 
     async def _wait(self) -> None:
@@ -163,5 +163,5 @@ class StaleReading:
 
     def ended(self) -> None:
         """The transaction has ended."""
-        self.schema = self._drawn = None
+        self.schema = self._allocated = None
         self._streams.clear()
