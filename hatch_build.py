@@ -45,7 +45,7 @@ COMPILED: Final = {
         "reader replica replies router turns weights"
     ),
     "shard.leader": (
-        "allocation commits endings garbage inbox leader local locking locks lone_changes marks reads receipts "
+        "allocation commits endings garbage inbox leader local locking locks lone_changes pending reads receipts "
         "request_rate resolution service validation verdicts"
     ),
     "shard.oracle": "authority client cluster_time timeline timestamps",

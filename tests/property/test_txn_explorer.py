@@ -30,8 +30,8 @@ from shardforge.shard.descriptor import initial_shards
 from shardforge.shard.files import MemoryFiles
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.locks import LockTable
-from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import Decided
+from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.log import MemoryLog
 from shardforge.shard.replica import Replica
@@ -439,7 +439,7 @@ def no_validation_of_reads(monkeypatch):
 
 def locks_exclude_nobody(monkeypatch):
     monkeypatch.setattr(LockTable, "acquire", lambda self, key, txn, strength: True)
-    monkeypatch.setattr("shardforge.shard.leader.marks.Pending.add", _add_without_exclusion)
+    monkeypatch.setattr("shardforge.shard.leader.pending.Pending.add", _add_without_exclusion)
 
 
 def _add_without_exclusion(self, commit):

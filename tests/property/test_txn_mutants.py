@@ -65,7 +65,7 @@ class HurryingGates(Gates):
 
 
 class Deposing(Exploration):
-    """Shards are led anew now and then, in a newer term; the marks there are lost."""
+    """Shards are led anew now and then, in a newer term; the pending commits there are lost."""
 
     at_rest, with_commands_queued, hurried = 0.05, 0.1, 0.8
     """How likely it is at a step, and that nobody gets to do anything before there is the new leader."""

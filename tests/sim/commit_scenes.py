@@ -184,30 +184,30 @@ async def a_new_leader_has_yet_to_apply_a_commit(s: Stage) -> None:
     await s.expect(1, s.a)
 
 
-async def _a_snapshot_begins_before_a_mark(s: Stage, leader: int, unmarked: int, marked: int) -> None:
+async def _a_snapshot_begins_before_a_prewrite(s: Stage, leader: int, waiting: int, prewritten: int) -> None:
     held = s.hold(Prewrite, to=leader)
     commit = await s.start(held, *s.both)
-    await s.other.run(SNAPSHOT, read(unmarked))
+    await s.other.run(SNAPSHOT, read(waiting))
     held.release()
     await commit
-    await s.expect(0, marked)
+    await s.expect(0, prewritten)
 
 
 async def a_snapshot_begins_before_the_intents(s: Stage) -> None:
-    await _a_snapshot_begins_before_a_mark(s, 3, s.b, s.a)
+    await _a_snapshot_begins_before_a_prewrite(s, 3, s.b, s.a)
 
 
-async def a_snapshot_begins_before_the_anchor_is_marked(s: Stage) -> None:
-    await _a_snapshot_begins_before_a_mark(s, 2, s.a, s.b)
+async def a_snapshot_begins_before_the_anchor_is_prewritten(s: Stage) -> None:
+    await _a_snapshot_begins_before_a_prewrite(s, 2, s.a, s.b)
 
 
-async def a_copy_of_a_mark_comes_after_the_timestamp(s: Stage) -> None:
-    mark, decision = s.hold(Prewrite, to=2), s.hold(Decide)
-    commit = await s.start(mark, *s.both)
-    mark.time_out()
+async def a_copy_of_a_prewrite_comes_after_the_timestamp(s: Stage) -> None:
+    prewrite, decision = s.hold(Prewrite, to=2), s.hold(Decide)
+    commit = await s.start(prewrite, *s.both)
+    prewrite.time_out()
     await decision.caught()
     await s.other.run(SNAPSHOT, read(s.a2))
-    mark.release()
+    prewrite.release()
     first = asyncio.create_task(s.other.value(read(s.a)))
     await moment()
     decision.release()
@@ -215,7 +215,7 @@ async def a_copy_of_a_mark_comes_after_the_timestamp(s: Stage) -> None:
     await s.expect(await first, s.b)
 
 
-async def a_reader_takes_the_marks_of_a_silent_process(s: Stage) -> None:
+async def a_reader_takes_the_pending_commits_of_a_silent_process(s: Stage) -> None:
     held = s.hold(Decide)
     commit = await s.start(held, *s.both)
     await s.other.run(SNAPSHOT)
@@ -418,8 +418,8 @@ async def _a_check_is_added_after_the_writer_has_died(s: Stage, held: Held) -> N
     await s.start(held, "INSERT INTO notes VALUES (-1)")
     await s.kill_client()
     added = s.other.start("ALTER TABLE notes ADD CHECK (n > 0)")
-    marks = s.cluster[3].services.leaders.led[2].pending.commits
-    await until(lambda: added.done() or any(mark.is_awaited for mark in marks.values()))
+    pending = s.cluster[3].services.leaders.led[2].pending.commits
+    await until(lambda: added.done() or any(one.is_awaited for one in pending.values()))
     held.release()
     await moment()
     seen = await added, await s.other.rows("SELECT n FROM notes")

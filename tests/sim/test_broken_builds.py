@@ -14,7 +14,7 @@ from shardforge.node.keyring import Keyring
 from shardforge.shard.leader import endings, reads, validation, watches
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.locks import LockTable
-from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.log import MemoryLog
 from shardforge.sim.workloads.queue import TAKEN_TWICE
 from shardforge.sql.catalog.replication import slots
@@ -79,7 +79,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "a feed that resolves over commits under way": (
         {"workload": "fed-bank", "faults": ("slow-disk",)},
-        patch.object(watches, "_marks", lambda *_: []),
+        patch.object(watches, "_pending_in_spans", lambda *_: []),
     ),
     "a catalog that does not move on": (
         {"workload": "followed", "minutes": 0.2},

@@ -25,7 +25,7 @@ from shardforge.shard.leader.messages import (
     Prewrite,
     ReadPortion,
     Stream,
-    Unmark,
+    UndoPrewrite,
 )
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import encoding, jobs, sources
@@ -107,7 +107,7 @@ async def check_rows(cluster: Cluster, table: str = "t") -> None:
     await until(lambda: not stored(cluster, b"if"))
 
 
-@pytest.mark.parametrize("kind", [Prewrite, Piece, *slow(Stream, Unmark, PrepareFile, Finish)])
+@pytest.mark.parametrize("kind", [Prewrite, Piece, *slow(Stream, UndoPrewrite, PrepareFile, Finish)])
 @given_by(on_four_nodes)
 async def test_a_copy_beside_other_rows_outlives_a_leader(cluster: Cluster, *, kind: type) -> None:
     await (await cluster.session(1)).run("INSERT INTO t VALUES (0, 0)")

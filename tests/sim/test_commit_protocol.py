@@ -19,9 +19,9 @@ from shardforge.shard.leader import commits, endings, locking, reclaim, validati
 from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import LockWaitPolicy
 from shardforge.shard.leader.orphans import Orphans
+from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.ledger import Ledger
 from shardforge.shard.oracle import client
@@ -40,8 +40,8 @@ from tests.sim.mutation import mutated
 
 COMMIT, FORK = Transaction.commit, MemoryFiles.fork
 PREWRITE, ALLOCATE = "call_all(calls, self._prewritten)", "self._coordinator.oracle.allocate"
-MARK = "self.leader.pending.commits.get(self._holder.txn)"
-WITHOUT_A_MARK = MARK, f"{MARK} or PendingCommit(self._holder.txn, 0, [])"
+PENDING = "self.leader.pending.commits.get(self._holder.txn)"
+WITHOUT_A_PREWRITE = PENDING, f"{PENDING} or PendingCommit(self._holder.txn, 0, [])"
 NO_ROSTER = "incarnation in self.oracle.members and ", ""
 
 
@@ -64,7 +64,7 @@ def _fork_without_records(files: MemoryFiles, division: Division, engine: Memory
 
 
 MUTANTS: dict[str, tuple[Any, ...]] = {
-    "readers ignore marks": (
+    "readers ignore pending commits": (
         scenes.a_scan_meets_an_intent,
         patch.object(PendingCommit, "hides_from", lambda *_: False),
     ),
@@ -97,7 +97,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
         mutated(Raft.lease_until_us, " or not self.committed_in_term", ""),
         mutated(reclaim._take_office, "if await leader.ordered(", "if False and ("),
     ),
-    "time before marks": (
+    "time before prewrites": (
         scenes.a_snapshot_begins_before_the_intents,
         mutated(
             CommitProcess._prewrite,
@@ -105,8 +105,8 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
             f"{ALLOCATE}(1, lambda at: call_all(calls, lambda _: self._allocated(at)))",
         ),
     ),
-    "the deciding shard marked last": (
-        scenes.a_snapshot_begins_before_the_anchor_is_marked,
+    "the deciding shard prewritten last": (
+        scenes.a_snapshot_begins_before_the_anchor_is_prewritten,
         mutated(
             CommitProcess._prewrite,
             PREWRITE,
@@ -114,18 +114,18 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
             "lambda at: call_all(calls[:1], lambda _: self._allocated(at))))",
         ),
     ),
-    "marks are renewed": (
-        scenes.a_copy_of_a_mark_comes_after_the_timestamp,
+    "prewrites are renewed": (
+        scenes.a_copy_of_a_prewrite_comes_after_the_timestamp,
         mutated(
-            Decision._try_mark,
+            Decision._try_prewrite,
             "if commit is None:",
             "if commit: commit.floor = leader.oracle.last\n        if not commit:",
         ),
     ),
-    "commits without marks go on": (
-        scenes.a_reader_takes_the_marks_of_a_silent_process,
+    "commits without pending commits go on": (
+        scenes.a_reader_takes_the_pending_commits_of_a_silent_process,
         mutated(Orphans._ask, "lock_epoch = await leader.oracle.next()", "return leader.pending.clear()"),
-        mutated(Decision._standing_commit, *WITHOUT_A_MARK),
+        mutated(Decision._standing_commit, *WITHOUT_A_PREWRITE),
     ),
     "any term accepted": (
         scenes.a_commit_comes_again_to_a_later_tenure,
@@ -163,7 +163,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "locks checked too early": (
         scenes.a_lock_is_lost_while_the_leader_allocates_the_timestamp,
-        mutated(Decision._standing_commit, "self._check()", "pass", *WITHOUT_A_MARK),
+        mutated(Decision._standing_commit, "self._check()", "pass", *WITHOUT_A_PREWRITE),
     ),
     "lost locks taken again": (
         scenes.a_parent_gets_a_child_while_its_delete_has_no_lock,
@@ -212,7 +212,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "records go at once": (
         scenes.records_are_removed_beside_an_intent,
-        mutated(SpentRecords.remove, "txn not in marked", "True"),
+        mutated(SpentRecords.remove, "txn not in pending", "True"),
     ),
     "records do not follow their row": (
         scenes.a_split_moves_the_anchor_of_an_intent,

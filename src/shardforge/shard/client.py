@@ -134,7 +134,7 @@ class Shard:
     # ---- reads of this node's replica ------------------------------------------------------------
 
     def reader(self, timestamp: int) -> ShardReader | None:
-        """The replica on this node, if it has the commits up to a timestamp but for those that it has marks of."""
+        """The replica on this node, if it has the commits up to a timestamp but for those that are pending there."""
         leader = self.leader
         if leader is not None:
             return leader if leader.reads_at(timestamp) else None

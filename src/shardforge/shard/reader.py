@@ -1,7 +1,7 @@
 """Reads of a replica's engine and row cache, for its leader and for a process that has the read index.
 
-Invariant: what is returned is right for the reader's timestamp if no mark hid it at that moment. The caller looks at
-`pending` first (rule R2); a follower has no marks.
+Invariant: what is returned is right for the reader's timestamp if no pending commit hid it at that moment. The caller
+looks at `pending` first (rule R2); a follower has no pending commits.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.ids import INFINITY
 from shardforge.scheduler.yielding import preemptible
 from shardforge.shard.command import Intent, KeyValue, decode_intent, intent_at
-from shardforge.shard.leader.marks import Pending
+from shardforge.shard.leader.pending import Pending
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline, Pair, Snapshot, Sparse

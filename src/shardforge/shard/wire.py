@@ -25,15 +25,16 @@ AnyCall: TypeAlias = (
     | m.LandmarksIn | m.PairsIn | m.ReadPortion | m.Measure | m.Close | m.Describe
     | m.LockRow | m.LockFree | m.LockNext | m.Unlock
     | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
-    | m.ListMarked | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
-    | m.Stream | m.Unmark | m.Order | Pull
+    | m.ListPending | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
+    | m.Stream | m.UndoPrewrite | m.Order | Pull
     | m.Allocate | m.Reserve | m.Join | m.Renew | m.Leave
 )  # fmt: skip
 AnyAnswer: TypeAlias = (
     m.Done | m.Moved | m.Working
     | m.Found | m.Scanned | m.Salvaged | m.Intents | m.Versions | m.Changed | m.Landmarks | m.Pairs
     | m.Portion | m.Measured | m.ClosedAt | m.Description
-    | m.Granted | m.NextLocked | m.Prewritten | m.Decided | m.Marked | m.ChangeMade | m.ChangeDeclined | m.QueryRows
+    | m.Granted | m.NextLocked | m.Prewritten | m.Decided | m.PendingTxns
+    | m.ChangeMade | m.ChangeDeclined | m.QueryRows
     | Pulled | m.News
 )  # fmt: skip
 

@@ -7,5 +7,6 @@ Then it ends all faults and checks the history. `traffic.measure` counts the mes
 Invariants:
 - The same program, seed and options give the same run. Nothing may depend on real time or on unseeded randomness.
 - A run fails if the history is wrong, a node logs an internal error, the cluster does not recover, or replicas differ.
-  It also fails if a lock, mark, intent or record is left, or if READ COMMITTED gets 40001 without a missed reclaim.
+  It also fails if a lock, pending commit, intent or record is left, or if READ COMMITTED gets 40001
+without a missed reclaim.
 """

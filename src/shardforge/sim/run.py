@@ -334,13 +334,17 @@ class _Simulation:
 
 
 def leftovers(nodes: Sequence[SimNode]) -> list[str]:
-    """The locks, marks, intents, records and receipts that leaders have. Without clients, all must go in a while."""
+    """The locks, pending commits, intents, records and receipts that leaders have. Without clients, all must go."""
     found = []
     for leader in [leader for node in nodes if node.running for leader in node.services.leaders.led.values()]:
         start, end = leader.descriptor.span.bounds
-        counts = {"holders": len(leader.holders), "locks": len(leader.locks), "marks": len(leader.pending.commits)}
+        counts = {
+            "holders": len(leader.holders),
+            "locks": len(leader.locks),
+            "pending commits": len(leader.pending.commits),
+        }
         counts["lone changes"] = len(leader.lone.running) + len(leader.lone.batches) + len(leader.receipts.answers)
-        counts["marked keys"] = len(leader.pending.by_key)
+        counts["prewritten keys"] = len(leader.pending.by_key)
         try:
             counts["intents"] = sum(1 for _ in mvcc.intents(leader.engine, start, end))
             counts["records"] = sum(one.txn_id != WINDOW_RECORD for one in mvcc.records(leader.engine, start, end))

@@ -79,7 +79,7 @@ def _fitness(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
 def _checks(
     router: Router[Shard], transaction: Transaction, lock_epochs: dict[Shard, Timestamp]
 ) -> dict[Shard, list[Reads]]:
-    """The shards that rule R3 asks, each with what was read there. A mark stands for the lock of a written row."""
+    """The shards that rule R3 asks, each with what was read there. A prewrite stands for the lock of a written row."""
     checks: dict[Shard, list[Reads]] = {}
     if is_large(transaction):
         checks = {shard: [] for shard, lock_epoch in lock_epochs.items() if lock_epoch != NO_LOCKS}

@@ -60,7 +60,7 @@ async def count_spans(
 
 async def _count_keys(reader: ShardReader, start: bytes, end: bytes, timestamp: Timestamp) -> int | None:
     """The rows of a span, by its keys alone; None where most keys are old versions, which a scan seeks past."""
-    # What is marked from now on allocates a timestamp above this reader's.
+    # What is prewritten from now on allocates a timestamp above this reader's.
     engine_keys = reader.engine.keys(*mvcc.versions_of(start, end))
     total, looked, last = 0, 0, b""
     while keys := list(islice(engine_keys, KEYS_A_TURN)):

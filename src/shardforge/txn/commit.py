@@ -137,7 +137,7 @@ class CommitProcess:
         error = unknown_outcome() if task.cancelled() else task.exception()
         if error is None:
             return
-        if self._transaction.state in (TxnState.COMMITTING, TxnState.MARKING):
+        if self._transaction.state in (TxnState.COMMITTING, TxnState.PREWRITING):
             if isinstance(error, DatabaseError) and error.sqlstate != "40003":
                 self._refuse(error)
                 return
@@ -169,7 +169,7 @@ class CommitProcess:
     def _make(self, attempt: Attempt) -> None:
         transaction, home, streamed = self._transaction, attempt.home, self._transaction.streamed
         if self._current is None:
-            transaction.become(TxnState.MARKING)
+            transaction.become(TxnState.PREWRITING)
         self._current, self._local = attempt, None
         if len(attempt.parts) == 1 and not attempt.checks and streamed is None and not self._prepared:
             lock_epoch, writes, early = attempt.lock_epochs[home], attempt.parts[home], self._is_early()
@@ -204,7 +204,7 @@ class CommitProcess:
         call_all(calls, self._prewritten)
 
     def _prewritten(self, answers: list[Done | Prewritten | None] | DatabaseError) -> None:
-        """The largest timestamp of the leaders was allocated after all marks, and so is a new one (rule R1)."""
+        """The largest timestamp of the leaders was allocated after all prewrites, and so is a new one (rule R1)."""
         if isinstance(answers, DatabaseError):
             self._refuse(answers)
         elif None in answers:

@@ -196,7 +196,7 @@ class Coordinator:
         return leader.try_newest(key) if leader is not None and self.serves() else None
 
     def newest_timestamp(self) -> Timestamp:
-        """A timestamp above every version and every mark's floor in the shards led here, at this moment; or 0."""
+        """A timestamp above all versions and pending commits' floors in the shards led here, at this moment; or 0."""
         return Timestamp(self.oracle.last + 1 if self.serves() else 0)
 
     async def newest(self, key: bytes) -> Entry:

@@ -1,7 +1,7 @@
 """One incarnation of a process on the cluster's roster, with its lease.
 
 It renews its membership twice a second. By its own clock it stops serving before the controller can declare it dead.
-Once it is dead, it commits nothing that was not marked before (rule R8).
+Once it is dead, it commits nothing that was not prewritten before (rule R8).
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ class ReclaimedLocks:
                 held = [(key, transaction.locks.get(key)) for key in keys if span.start <= key < span.end]
                 locks = [(key, lock.strength, lock.version) for key, lock in held if lock is not None]
                 lock_epoch = transaction.row_locks.lock_epoch_in(span)
-                streaming = transaction.state is not TxnState.MARKING
+                streaming = transaction.state is not TxnState.PREWRITING
                 claims.append(ReclaimedLock(transaction.id, lock_epoch, streaming, locks))
             looked += len(keys)
             if looked >= KEYS_A_PAGE:

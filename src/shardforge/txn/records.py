@@ -15,7 +15,7 @@ from shardforge.ids import TxnId
 from shardforge.scheduler.waiting import Signal
 from shardforge.shard.client import Shard, ShardClient
 from shardforge.shard.leader.messages import ForgetRecords
-from shardforge.shard.leader.orphans import marked_in
+from shardforge.shard.leader.orphans import pending_in
 
 SECONDS: Final = 10.0
 RECORDS_MAX: Final = 2_000
@@ -52,10 +52,10 @@ class SpentRecords:
         anchors, shards = self._anchors, self._shards
         self._anchors, self._shards = {}, {}
         try:
-            marked = await marked_in(self._client, [shard.descriptor.span.bounds for shard in shards])
+            pending = await pending_in(self._client, [shard.descriptor.span.bounds for shard in shards])
             homes: dict[Shard, list[tuple[TxnId, bytes]]] = {}
             for txn, anchor in anchors.items():
-                if txn not in marked:
+                if txn not in pending:
                     homes.setdefault(self._client.router.shard_of(anchor), []).append((txn, anchor))
             for shard, records in homes.items():
                 for first in range(0, len(records), RECORDS_A_CALL):

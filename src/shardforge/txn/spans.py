@@ -3,8 +3,8 @@
 Over the versions of a part lie the transaction's own writes. A replica on this node is read with one iterator for all
 its spans, if it has every commit that concerns the reader. Any other part is asked of its leader, together with the
 later spans of the same shard, a page of rows a call.
-Invariant: the iterator shows a moment at which no mark hid anything of the part from this reader. Whatever is marked
-later allocates a timestamp above the reader's, so one look at the marks is enough.
+Invariant: the iterator shows a moment at which no pending commit hid anything of the part from this reader. Whatever is
+prewritten later allocates a timestamp above the reader's, so one look at the pending commits is enough.
 """
 
 from __future__ import annotations
@@ -207,7 +207,7 @@ class SpanScan(Scan):
     # ---- a replica on this node ------------------------------------------------------------------
 
     def _reader(self, shard: Shard) -> ShardReader | None:
-        """The replica here, if no mark hides anything of the part. The walk is kept only if it shows as much."""
+        """The replica here, if no pending commit hides any of the part. The walk stays only if it shows as much."""
         reader, walk = shard.reader(self._timestamp), self._walk
         if reader is None or (walk is not None and reader is self._walked and self._quiet):
             return reader

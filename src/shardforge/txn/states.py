@@ -1,8 +1,8 @@
 """The life of a transaction in its client's process. PURE.
 
-OPEN --> COMMITTING --> MARKING --> FINISHING --> COMMITTED
-  |           |                       ^   |
-  |           +-----------------------+   v
+OPEN --> COMMITTING --> PREWRITING --> FINISHING --> COMMITTED
+  |           |                          ^   |
+  |           +--------------------------+   v
   +-----------------------------------> ENDED
 """
 
@@ -18,7 +18,7 @@ class TxnState(enum.Enum):
     """Its statements read, lock and write."""
     COMMITTING = enum.auto()
     """COMMIT has begun, and may still stream writes. No leader has a pending commit of it."""
-    MARKING = enum.auto()
+    PREWRITING = enum.auto()
     """Leaders may have pending commits of it, and the anchor's leader may have decided."""
     FINISHING = enum.auto()
     """Its process has let go of it, and the leaders end it. It stays so if the process never learns the outcome."""
@@ -32,7 +32,7 @@ def may_follow(old: TxnState, new: TxnState) -> bool:
     if old is TxnState.OPEN:
         return new is TxnState.ENDED or new is TxnState.COMMITTING
     if old is TxnState.COMMITTING:
-        return new is TxnState.MARKING or new is TxnState.FINISHING
-    if old is TxnState.MARKING:
+        return new is TxnState.PREWRITING or new is TxnState.FINISHING
+    if old is TxnState.PREWRITING:
         return new is TxnState.FINISHING
     return old is TxnState.FINISHING and (new is TxnState.COMMITTED or new is TxnState.ENDED)

@@ -61,7 +61,7 @@ MUTANTS = {
     ),
     "lone changes are not pending": (
         scenes.a_snapshot_begins_while_the_timestamps_travel,
-        mutated(Batch.mark, "leader.oracle.last, keys", "leader.oracle.last, []"),
+        mutated(Batch.prewrite, "leader.oracle.last, keys", "leader.oracle.last, []"),
     ),
     "lone changes take no locks": (
         scenes.a_block_locks_a_row_whose_change_waits_for_its_turn,

@@ -165,13 +165,13 @@ async def nowait_meets_a_lock_whose_finish_is_lost(s: Stage) -> None:
 
 
 MUTANTS: dict[str, tuple[Any, ...]] = {
-    "a turn allocates before it marks": (
+    "a turn allocates before it prewrites": (
         a_snapshot_begins_while_a_turn_waits_for_its_timestamps,
-        mutated(commits.Decision.mark, "self._try_mark(call.writes) is None", "False"),
+        mutated(commits.Decision.prewrite, "self._try_prewrite(call.writes) is None", "False"),
         mutated(
             commits.Decision.stamp,
             "commit, reads =",
-            "isinstance(self._call, Decide) or self._try_mark(self._call.writes); commit, reads =",
+            "isinstance(self._call, Decide) or self._try_prewrite(self._call.writes); commit, reads =",
         ),
     ),
     "only the anchor's timestamp counts": (
@@ -179,7 +179,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
         mutated(CommitProcess._allocated, "*timestamps", "timestamps[0]"),
     ),
     "the anchor's timestamp does not count": (
-        scenes.a_snapshot_begins_before_the_anchor_is_marked,
+        scenes.a_snapshot_begins_before_the_anchor_is_prewritten,
         mutated(CommitProcess._allocated, "*timestamps", "timestamps[-1]"),
     ),
     "the timestamp does not wait for the intents": (
@@ -200,7 +200,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "Prewrite does not tell of the commit": (
         nowait_of_an_older_snapshot_meets_an_intent,
-        mutated(commits._Prewriting.mark, "self._holder.committing = ", ""),
+        mutated(commits._Prewriting.prewrite, "self._holder.committing = ", ""),
     ),
     "Check does not tell of the commit": (
         nowait_meets_a_lock_in_a_shard_without_writes,

@@ -7,7 +7,7 @@ import pytest
 from shardforge.errors import StorageError
 from shardforge.shard.client import UNREACHABLE_SECONDS
 from shardforge.shard.leader import reclaim
-from shardforge.shard.leader.recovery import recover_marks
+from shardforge.shard.leader.recovery import recover_pending
 from tests.sim.scenes import run_scene
 
 pytestmark = pytest.mark.interpreted
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.interpreted
 
 async def slow(shard, blocking):
     await asyncio.sleep(2 * UNREACHABLE_SECONDS)
-    await recover_marks(shard, blocking)
+    await recover_pending(shard, blocking)
 
 
 async def failing(_shard, _blocking):
@@ -29,7 +29,7 @@ def test_statements_wait_for_a_slow_leader_but_not_for_one_that_keeps_failing(re
         clients = [await cluster.session(node) for node in (1, 2, 3)]
         await clients[0].run("CREATE TABLE t (id int PRIMARY KEY)")
         keys = cluster.ids_in(1)
-        monkeypatch.setattr(reclaim, "recover_marks", recovery)
+        monkeypatch.setattr(reclaim, "recover_pending", recovery)
         await cluster.lead(1, cluster.leader_of(1) % 3 + 1)
         inserts = [client.start(f"INSERT INTO t VALUES ({keys.pop()})") for client in clients]
         assert await asyncio.gather(*inserts) == [outcome] * 3

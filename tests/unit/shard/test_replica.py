@@ -41,7 +41,7 @@ from shardforge.shard.command import (
 )
 from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards, tiles
 from shardforge.shard.files import MemoryFiles
-from shardforge.shard.leader.marks import Pending, PendingCommit, Phase
+from shardforge.shard.leader.pending import Pending, PendingCommit, Phase
 from shardforge.shard.log import MemoryLog
 from shardforge.shard.oracle.timestamps import TimestampOracle
 from shardforge.shard.repair import reopen as reopening
@@ -161,7 +161,7 @@ def test_a_window_never_shrinks():
 # ---- pending commits and timestamps ----------------------------------------------------------------------------
 
 
-def test_a_committed_mark_stays_visible_below_a_newer_one():
+def test_a_committed_key_stays_visible_below_a_newer_one():
     pending = Pending()
     old, new = PendingCommit(1, 5, [A]), PendingCommit(2, 20, [A, B])
     assert pending.add(old)
@@ -180,7 +180,7 @@ def test_a_committed_mark_stays_visible_below_a_newer_one():
     assert not pending.commits
 
 
-def test_a_mark_set_and_taken_off_part_by_part():
+def test_a_pending_commit_set_and_taken_off_part_by_part():
     pending = Pending()
     old, new = PendingCommit(1, 5, [A, B]), PendingCommit(2, 20, [A, B])
     pending.open(old)

@@ -5,7 +5,7 @@ asks every process for its locks (`reclaim`). It ends with the Raft term, a spli
 tenure, so a late message dies with it.
 
     service     begins and ends tenures, and takes calls (`messages`), from other nodes through `inbox`
-    leader      the state of a tenure: `locks`, `marks`, and a holder for each transaction
+    leader      the state of a tenure: `locks`, `pending`, and a holder for each transaction
     reads       locking     commits     loads       the calls
     local       the door for this process's own transactions, where no call is needed
     orphans     what lost processes have left

@@ -1,4 +1,4 @@
-"""The commits of a turn: all set their marks, and then one allocation gives each its timestamps (rule R1)."""
+"""The commits of a turn: all prewrite, and then one allocation gives each its timestamps (rule R1)."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ class Writer:
         self.leader = leader
 
     @abstractmethod
-    def mark(self) -> int:
-        """The turn has begun: set the marks, and return how many timestamps they need. After 0 nothing follows."""
+    def prewrite(self) -> int:
+        """The turn has begun: prewrite, and return how many timestamps that needs. After 0 nothing follows."""
 
     @abstractmethod
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
@@ -46,31 +46,31 @@ class Allocation:
         self._oracle = oracle
         self._turns = turns
         self._writers: list[Writer] = []
-        turns.on_turn = self._mark_all
+        turns.on_turn = self._prewrite_all
 
     def add(self, writer: Writer) -> None:
         """Let a writer take part in the next turn."""
         self._writers.append(writer)
         self._turns.want()
 
-    def _mark_all(self) -> None:
+    def _prewrite_all(self) -> None:
         writers, self._writers = self._writers, []
-        marked: list[tuple[Writer, int]] = []
+        prewritten: list[tuple[Writer, int]] = []
         total = 0
         for writer in writers:
             try:
-                count = writer.mark()
+                count = writer.prewrite()
                 if count:
-                    marked.append((writer, total))
+                    prewritten.append((writer, total))
                     total += count
             except Exception as error:  # noqa: BLE001 - the others go on
                 _fail(writer, error)
         if total:
-            self._oracle.allocate(total, partial(self._stamp_all, marked))
+            self._oracle.allocate(total, partial(self._stamp_all, prewritten))
 
-    def _stamp_all(self, marked: list[tuple[Writer, int]], timestamps: Sequence[Timestamp] | DatabaseError) -> None:
+    def _stamp_all(self, prewritten: list[tuple[Writer, int]], timestamps: Sequence[Timestamp] | DatabaseError) -> None:
         self._turns.reopen()
-        for writer, first in marked:
+        for writer, first in prewritten:
             if isinstance(timestamps, DatabaseError):
                 writer.fail(timestamps)
                 continue

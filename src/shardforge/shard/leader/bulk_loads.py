@@ -1,6 +1,6 @@
 """The calls of large transactions and loads: intents long before COMMIT, and files (`txn.bulk`).
 
-Streamed intents have no marks, so no reader sees them or waits for them. Row locks keep writers away.
+Streamed intents have no pending commits, so no reader sees them or waits for them. Row locks keep writers away.
 Invariant: a key has one intent. An index entry has no lock of its own, so its next writer may come before its last one
 has been told to finish here, and waits (`way_cleared`).
 """
@@ -23,16 +23,16 @@ from shardforge.scheduler.yielding import each, run_preemptible, yield_now
 from shardforge.shard.command import Clear, Command, Ingest, Link, Outcome, Piece, Prepare, PrepareFile
 from shardforge.shard.leader.endings import STEP
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
-from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import DONE, Done, Granted, Order, Prewrite, Stream, Unmark
+from shardforge.shard.leader.messages import DONE, Done, Granted, Order, Prewrite, Stream, UndoPrewrite
 from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
+from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.recovery import add_in_steps
 from shardforge.shard.reader import PLACE_BYTES
 from shardforge.shard.weights import size_of
 from shardforge.storage.rocksdb.waits import rate_at
 
 WAY_SECONDS: Final = 10.0
-"""How long a writer waits for another's open mark. Only one that has lost its locks can stay in the way."""
+"""How long a writer waits for another's undecided commit. Only one that has lost its locks can stay in the way."""
 
 
 def is_way_clear(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> bool:
@@ -47,8 +47,8 @@ def _commit_in_way(leader: Leader, holder: Holder, keys: Sequence[bytes], resolv
     by_key = leader.pending.by_key
     if not by_key.has_any(keys):
         return None
-    marks = [by_key[key] for key in keys if key in by_key]
-    return next((one for one in marks if one.txn != holder.txn and (resolved or not one.committed)), None)
+    commits = [by_key[key] for key in keys if key in by_key]
+    return next((one for one in commits if one.txn != holder.txn and (resolved or not one.committed)), None)
 
 
 async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> None:
@@ -107,8 +107,8 @@ def _logged(leader: Leader, command: Command, holder: Holder) -> Awaitable[None]
     return applied
 
 
-async def mark_large(leader: Leader, holder: Holder, call: Prewrite) -> Done:
-    """Mark what was streamed or loaded, letting others run. With neither, the mark only keeps timestamps open."""
+async def prewrite_large(leader: Leader, holder: Holder, call: Prewrite) -> Done:
+    """Prewrite what was streamed or loaded, letting others run. With neither, it only keeps timestamps open."""
     await load_admitted(leader, holder.txn)
     await leader.idle(holder.txn)
     leader.check_holder(holder)
@@ -120,7 +120,7 @@ async def mark_large(leader: Leader, holder: Holder, call: Prewrite) -> Done:
     leader.streams[holder.txn] = holder
     holder.busy += 1
     try:
-        commit = await run_preemptible(_large_mark, holder)
+        commit = await run_preemptible(_large_commit, holder)
         leader.check()
         commit.floor = max(call.floor, leader.oracle.last)
         if call.anchor:
@@ -134,8 +134,8 @@ async def mark_large(leader: Leader, holder: Holder, call: Prewrite) -> Done:
     return DONE
 
 
-def _large_mark(holder: Holder) -> PendingCommit:
-    """A mark of many keys that no scan has to sort. It yields."""
+def _large_commit(holder: Holder) -> PendingCommit:
+    """A pending commit of many keys that no scan has to sort. It yields."""
     keys = Pile(in_order(holder.streamed or ()))
     if holder.loaded is None:
         return PendingCommit(holder.txn, Timestamp(0), keys, keys)
@@ -145,8 +145,8 @@ def _large_mark(holder: Holder) -> PendingCommit:
     return commit
 
 
-async def unmark(leader: Leader, call: Unmark) -> Done:
-    """See `Unmark`."""
+async def undo_prewrite(leader: Leader, call: UndoPrewrite) -> Done:
+    """See `UndoPrewrite`."""
     holder = leader.holder(call.txn)
     await leader.idle(call.txn)
     leader.check_holder(holder)
@@ -171,8 +171,8 @@ async def unmark(leader: Leader, call: Unmark) -> Done:
 
 
 async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommit) -> None:
-    """Take the mark off the intents of a transaction that has no timestamp, letting others run."""
-    found = commit.intents if holder.streamed is None else ()  # a new leader knows them only by the mark
+    """Take the pending commit off the intents of a transaction that has no timestamp, letting others run."""
+    found = commit.intents if holder.streamed is None else ()  # a new leader knows them only by the pending commit
     streamed = holder.streamed = holder.streamed or KeyTable()
     leader.streams[holder.txn] = holder
     for start in range(0, len(commit.keys), STEP):
@@ -187,8 +187,8 @@ async def order(leader: Leader, call: Order) -> Done:
     command: Any = call.command
     if isinstance(command, Clear):
         for start, end in command.spans:  # a commit that is resolved later would leave rows behind
-            while marks := leader.pending.visible_in(start, end, INFINITY):
-                await leader.wait_for(marks[0])
+            while commits := leader.pending.visible_in(start, end, INFINITY):
+                await leader.wait_for(commits[0])
     leader.check()
     holder = leader.holders.get(call.txn) or Holder(call.txn)
     if call.txn:

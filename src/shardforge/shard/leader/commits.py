@@ -1,9 +1,9 @@
-"""The calls of COMMIT up to its decision: marks, then a timestamp, then the record (rules R1 and R5).
+"""The calls of COMMIT up to its decision: prewrites, then a timestamp, then the record (rules R1 and R5).
 
 A call joins the next turn (`allocation`), and is answered when its entry is applied. Only one that has to wait for
 another commit, or has many reads to check, takes a task.
-Invariant: from before the timestamp is allocated until the outcome is in the engine, every written key has a mark or
-an intent. The anchor's marks are only in memory, so only the tenure that has set them decides.
+Invariant: from before the timestamp is allocated until the outcome is in the engine, every written key has a pending
+commit or an intent. The anchor's pending commit is only in memory, so only the tenure that has made it decides.
 """
 
 from __future__ import annotations
@@ -16,10 +16,9 @@ from shardforge.errors import DatabaseError, StorageError, TransactionError
 from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.command import AbortRecord, Commit, CommitRecord, KeyValue, Outcome, Prepare, record_of
 from shardforge.shard.leader.allocation import Writer
-from shardforge.shard.leader.bulk_loads import is_way_clear, mark_large, way_cleared
+from shardforge.shard.leader.bulk_loads import is_way_clear, prewrite_large, way_cleared
 from shardforge.shard.leader.endings import announce
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
-from shardforge.shard.leader.marks import PendingCommit, Phase
 from shardforge.shard.leader.messages import (
     DONE,
     Answer,
@@ -35,6 +34,7 @@ from shardforge.shard.leader.messages import (
     Settle,
     TxnCall,
 )
+from shardforge.shard.leader.pending import PendingCommit, Phase
 from shardforge.shard.leader.validation import check_locks, check_reads, try_check_reads
 from shardforge.shard.replies import Later
 from shardforge.storage.damage import DamageError
@@ -60,7 +60,7 @@ class _CommitCall(Writer, Generic[A]):
         return self._answer
 
     def fail(self, error: DatabaseError) -> None:
-        """Answer with an error. The marks stay until `Finish`."""
+        """Answer with an error. The pending commit stays until `Finish`."""
         self._answer.settle(error)
 
     def _check(self) -> None:
@@ -68,8 +68,8 @@ class _CommitCall(Writer, Generic[A]):
         self.leader.check_holder(self._holder)
         check_locks(self.leader, self._holder.txn, self._lock_epoch)
 
-    def _try_mark(self, writes: Sequence[KeyValue]) -> PendingCommit | None:
-        """Mark the written keys, or wait for what is in the way and join a later turn."""
+    def _try_prewrite(self, writes: Sequence[KeyValue]) -> PendingCommit | None:
+        """Prewrite the keys, or wait for what is in the way and join a later turn."""
         leader, holder, pending = self.leader, self._holder, self.leader.pending
         keys = [key for key, _ in writes]
         self._check()
@@ -115,12 +115,12 @@ class _CommitCall(Writer, Generic[A]):
 
 
 def prewrite(leader: Leader, call: Prewrite) -> Handled[Done | Prewritten]:
-    """Answer when the keys are marked. A shard without the anchor waits for its intents, which outlive a leader."""
+    """Answer when the keys are prewritten. A shard without the anchor waits for its intents, which outlive a leader."""
     if call.writes:
         return _Prewriting(leader, call).join_turn()
     holder = leader.holder(call.txn)
     check_locks(leader, call.txn, call.lock_epoch)
-    return mark_large(leader, holder, call)
+    return prewrite_large(leader, holder, call)
 
 
 class _Prewriting(_CommitCall[Done | Prewritten]):
@@ -132,12 +132,12 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
         self._result: Done | Prewritten | None = None if call.allocates else DONE
         self._replicating = False
 
-    def mark(self) -> int:
+    def prewrite(self) -> int:
         leader, call = self.leader, self._call
-        commit = self._try_mark(call.writes)
+        commit = self._try_prewrite(call.writes)
         if commit is None:
             return 0
-        if commit.phase is Phase.MARKED and call.anchor not in leader.descriptor.span:
+        if commit.phase is Phase.PREWRITTEN and call.anchor not in leader.descriptor.span:
             commit.prepare(call.anchor)
         if commit.phase is Phase.PREPARED and commit.values is None:
             self._holder.busy += 1
@@ -197,11 +197,11 @@ class Decision(_CommitCall[Decided]):
         self._local = local
         self._timestamp = Timestamp(0)
 
-    def mark(self) -> int:
-        """A commit in two phases has its marks and its timestamp already."""
+    def prewrite(self) -> int:
+        """A commit in two phases is prewritten already, and has its timestamp."""
         call = self._call
         if isinstance(call, OnePhaseCommit):
-            return 0 if self._try_mark(call.writes) is None else 1
+            return 0 if self._try_prewrite(call.writes) is None else 1
         self.stamp((call.timestamp,), 0)
         return 0
 
@@ -238,7 +238,7 @@ class Decision(_CommitCall[Decided]):
             self.unrecorded = timestamp
             leader.propose(Commit(holder.txn, timestamp, leader.term, holder.writes), self._applied)
         else:
-            writes = holder.writes if commit.phase is Phase.MARKED else ()
+            writes = holder.writes if commit.phase is Phase.PREWRITTEN else ()
             record = CommitRecord(holder.txn, timestamp, leader.term, self._call.anchor, (), writes)
             leader.propose(record, self._applied, self._stored if self._call.early else None)
 
@@ -252,7 +252,7 @@ class Decision(_CommitCall[Decided]):
         commit = None if leader.over else leader.pending.commits.get(holder.txn)
         if outcome is Outcome.UNKNOWN:
             leader.leaders.renew(leader)
-        elif commit is not None and commit.phase is Phase.MARKED:
+        elif commit is not None and commit.phase is Phase.PREWRITTEN:
             if outcome is Outcome.APPLIED:
                 announce(leader, holder, commit)
             leader.pending.remove(commit)

@@ -1,6 +1,6 @@
 """The end of a transaction in a shard: its intents become versions or go, and its locks are free.
 
-A committed mark shows its values to readers at once. Nobody waits for the entries that resolve it.
+A pending commit that is COMMITTED shows its values to readers at once. Nobody waits for the entries that resolve it.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from shardforge.scheduler.yielding import each, run_preemptible, yield_now
 from shardforge.shard.command import Forget, KeyValue, Link, Outcome
 from shardforge.shard.leader.garbage import note_superseded
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_locks
-from shardforge.shard.leader.marks import PendingCommit
-from shardforge.shard.leader.messages import DONE, Done, Finish, ForgetRecords, ListMarked, Marked
+from shardforge.shard.leader.messages import DONE, Done, Finish, ForgetRecords, ListPending, PendingTxns
+from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.leader.verdicts import ABORTED, Committed, Verdict, timestamp_of, verdict_of
 from shardforge.shard.weights import size_of
@@ -99,7 +99,7 @@ async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: 
     elif not commit.ending:
         prepared = commit.end()
         try:
-            await _end_mark(leader, commit, verdict, ahead)
+            await _end_pending(leader, commit, verdict, ahead)
         except DatabaseError:
             leader.leaders.renew(leader)  # the next tenure finds the intents
             raise
@@ -117,7 +117,7 @@ def _as_write(item: tuple[bytes, bool]) -> KeyValue:
     return item[0], b"" if item[1] else None
 
 
-async def _end_mark(leader: Leader, commit: PendingCommit, verdict: Verdict, ahead: bool) -> None:
+async def _end_pending(leader: Leader, commit: PendingCommit, verdict: Verdict, ahead: bool) -> None:
     """Link or drop the files of a large commit, and tell the listeners. Its intents are left."""
     for first in commit.files:  # one entry each: others' commits pass between them
         await leader.log(Link(commit.txn, timestamp_of(verdict), (first,)))
@@ -138,9 +138,9 @@ async def _end_mark(leader: Leader, commit: PendingCommit, verdict: Verdict, ahe
     commit.keys, commit.files = commit.intents, ()
 
 
-def list_marked(leader: Leader, _call: ListMarked) -> Marked:
+def list_pending(leader: Leader, _call: ListPending) -> PendingTxns:
     """Name the transactions whose records may still be asked for."""
-    return Marked(list(leader.pending.commits))
+    return PendingTxns(list(leader.pending.commits))
 
 
 def forget_records(leader: Leader, call: ForgetRecords) -> Done:

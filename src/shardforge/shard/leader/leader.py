@@ -25,9 +25,9 @@ from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
 from shardforge.shard.leader.locks import LockStrength, LockTable
 from shardforge.shard.leader.lone_changes import LoneChanges
-from shardforge.shard.leader.marks import PendingCommit, Phase
 from shardforge.shard.leader.messages import Describe, Location, MovedError, NextLocked
 from shardforge.shard.leader.pauses import loads_paused
+from shardforge.shard.leader.pending import PendingCommit, Phase
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.lease import Lease
@@ -57,12 +57,12 @@ class CommitListener(Protocol):
     """Somebody who follows the commits of a shard."""
 
     def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
-        """The keys are committed at the timestamp. Their marks are still there."""
+        """The keys are committed at the timestamp. Their pending commit is still there."""
         ...
 
 
 class Holder:
-    """What a leader has of one transaction, besides its mark."""
+    """What a leader has of one transaction, besides its pending commit."""
 
     def __init__(self, txn: TxnId) -> None:
         self.txn = txn
@@ -161,7 +161,7 @@ class Leader(ShardReader):
     # ---- reads -----------------------------------------------------------------------------------
 
     def reads_at(self, timestamp: int) -> bool:
-        """Whether the engine and the marks have every commit up to a timestamp that was allocated."""
+        """Whether the engine and the pending commits have every commit up to a timestamp that was allocated."""
         if timestamp > self._leased:
             if not self.lease.held():
                 return False
@@ -195,7 +195,7 @@ class Leader(ShardReader):
         return timestamp
 
     async def wait_for(self, commit: PendingCommit) -> None:
-        """Return when a mark is worth another look. Raises MovedError; 57P03 when nobody can decide its commit."""
+        """Return when a pending commit may have changed. Raises MovedError; 57P03 when nobody can decide it."""
         settled = Signal()
         commit.when_settled(settled.send)
         if commit.committed:

@@ -22,7 +22,6 @@ from shardforge.shard.command import CommitEach, KeyValue, Outcome
 from shardforge.shard.leader.allocation import Writer
 from shardforge.shard.leader.garbage import note_superseded
 from shardforge.shard.leader.locks import CONFLICTS, LockStrength
-from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import (
     DECLINED,
     ChangeAnswer,
@@ -33,6 +32,7 @@ from shardforge.shard.leader.messages import (
     Handled,
     MovedError,
 )
+from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.replies import Later
 from shardforge.shard.weights import COMMAND_BYTES_MAX, size_of
 from shardforge.storage.newest_cache import Entry
@@ -120,7 +120,7 @@ class Batch(Writer):
             self.values[key] = value
         self._drafts.append(draft)
 
-    def mark(self) -> int:
+    def prewrite(self) -> int:
         """Set the pending commit before the timestamps are allocated (rule R1)."""
         leader, keys = self.leader, list(self.values)
         if leader.lone.gathering is self:

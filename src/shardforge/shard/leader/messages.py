@@ -358,7 +358,7 @@ class OnePhaseCommit(TxnCall["Decided"], frozen=True, tag=11):
 
 
 class Prewrite(TxnCall["Done | Prewritten"], frozen=True, tag=12):
-    """The first round: marks the writes, and what was streamed. A shard without the anchor replicates intents."""
+    """The first round: a pending commit for the writes and streams. A shard without the anchor replicates intents."""
 
     lock_epoch: Timestamp
     anchor: bytes
@@ -371,7 +371,7 @@ class Prewrite(TxnCall["Done | Prewritten"], frozen=True, tag=12):
 
 class Prewritten(Answer, frozen=True, tag=125):
     timestamp: Timestamp
-    """It was allocated after the marks were set. The commit takes the largest of its shards (rule R1)."""
+    """It was allocated after the prewrite. The commit takes the largest of its shards (rule R1)."""
 
 
 class Check(TxnCall[Done], frozen=True, tag=13):
@@ -383,7 +383,7 @@ class Check(TxnCall[Done], frozen=True, tag=13):
 
 
 class Decide(TxnCall["Decided"], frozen=True, tag=14):
-    """The second round, in the tenure that has marked the anchor: a `Check`, and then the record."""
+    """The second round, in the tenure that has prewritten the anchor: a `Check`, and then the record."""
 
     lock_epoch: Timestamp
     anchor: bytes
@@ -427,11 +427,11 @@ class Settle(Call[Decided], frozen=True, tag=17):
     anchor: bytes
 
 
-class ListMarked(Call["Marked"], frozen=True, tag=18):
-    """Asks which transactions have marks or intents in the shard."""
+class ListPending(Call["PendingTxns"], frozen=True, tag=18):
+    """Asks which transactions have pending commits or intents in the shard."""
 
 
-class Marked(Answer, frozen=True, tag=112):
+class PendingTxns(Answer, frozen=True, tag=112):
     txns: Sequence[TxnId]
 
 
@@ -494,7 +494,7 @@ class QueryRows(Answer, frozen=True, tag=162):
 
 
 class Stream(TxnCall[Granted], frozen=True, tag=20):
-    """Makes writes of a large transaction intents, without marks. `loaded`: keys of its rows that come in files."""
+    """Makes writes of a large transaction intents that nobody waits for. `loaded`: keys that come in files."""
 
     step: int
     anchor: bytes
@@ -502,15 +502,15 @@ class Stream(TxnCall[Granted], frozen=True, tag=20):
     loaded: Sequence[bytes] = ()
 
 
-class Unmark(TxnCall[Done], frozen=True, tag=52):
-    """Takes back an undecided attempt to commit files: they go with the mark, and the streamed intents stay."""
+class UndoPrewrite(TxnCall[Done], frozen=True, tag=52):
+    """Takes back an undecided attempt to commit files: they go, and the streamed intents stay."""
 
     step: int
     lock_epoch: Timestamp
 
 
 class Order(Call[Done], frozen=True, tag=21):
-    """Orders a command on keys that nobody else uses; with `txn`, only while that has its mark here.
+    """Orders a command on keys that nobody else uses; with `txn`, only while that has its pending commit here.
 
     The leader fills in its term. A command that is not applied raises 53100 or `MovedError`.
     """

@@ -1,4 +1,4 @@
-"""What lost processes and lost messages leave in a shard: locks, marks, intents, records and receipts.
+"""What lost processes and lost messages leave in a shard: locks, pending commits, intents, records and receipts.
 
 A leader asks the processes of its older holders whether these still live. Where somebody is kept waiting, that is a
 reclaim: a process that does not answer loses its locks. Intents without a holder end as their record says, which
@@ -21,8 +21,8 @@ from shardforge.shard.command import WINDOW_RECORD, Collect, Outcome
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.leader.endings import finish_slowly, forget_records
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.marks import PendingCommit, Phase
-from shardforge.shard.leader.messages import ForgetRecords, ListMarked, Settle
+from shardforge.shard.leader.messages import ForgetRecords, ListPending, Settle
+from shardforge.shard.leader.pending import PendingCommit, Phase
 from shardforge.shard.leader.reclaim import LIVING, count_missed
 from shardforge.shard.leader.verdicts import ABORTED, verdict_of
 from shardforge.storage import mvcc
@@ -105,7 +105,7 @@ class Orphans:
         leader = self._leader
         await leader.idle(txn)
         commit = leader.pending.commits.get(txn)
-        if commit is None or commit.phase is Phase.MARKED:
+        if commit is None or commit.phase is Phase.PREWRITTEN:
             await finish_slowly(leader, txn, ABORTED, ahead=False)
         elif (holder := leader.dismiss(txn)) is not None:  # it may have committed: its intents keep writers waiting
             leader.release(holder)
@@ -160,7 +160,7 @@ class Orphans:
         living: set[TxnId] = set()
         for incarnation, txns in groupby(sorted(anchors), incarnation_of):
             living |= await self._living(incarnation, list(txns))
-        needed = living | await marked_in(leader.leaders.client, [(KEY_SPACE_START, KEY_SPACE_END)])
+        needed = living | await pending_in(leader.leaders.client, [(KEY_SPACE_START, KEY_SPACE_END)])
         forget_records(leader, ForgetRecords([record for record in anchors.items() if record[0] not in needed]))
         return not any(
             leader.expects_late_calls(txn) or incarnation_of(txn) not in leader.oracle.members
@@ -173,6 +173,6 @@ def _is_awaited(leader: Leader, txn: TxnId) -> bool:
     return commit is not None and commit.is_awaited
 
 
-async def marked_in(client: ShardClient, spans: Iterable[Bounds]) -> set[TxnId]:
-    """The transactions with marks or intents in the spans' shards. Their records have to stay."""
-    return {txn for _, marked in await client.ask_over(spans, ListMarked()) for txn in marked.txns}
+async def pending_in(client: ShardClient, spans: Iterable[Bounds]) -> set[TxnId]:
+    """The transactions with pending commits or intents in the spans' shards. Their records have to stay."""
+    return {txn for _, pending in await client.ask_over(spans, ListPending()) for txn in pending.txns}

@@ -1,6 +1,6 @@
-"""The calls that read. A reader waits for every mark that may end up at or before its timestamp (rule R2).
+"""The calls that read. A reader waits for every pending commit that may end up at or before its timestamp (rule R2).
 
-Whatever is marked after a call has come allocates a later timestamp, so one look at the marks is enough.
+Whatever is prewritten after a call has come allocates a later timestamp, so one look at the pending commits is enough.
 """
 
 from __future__ import annotations
@@ -235,7 +235,7 @@ class _Page:
 
     def __init__(self, leader: Leader, call: ScanSpans) -> None:
         self.quiet = leader.closed_below(call.timestamp) == call.timestamp
-        """Whether no mark concerns the reader, so that one state of the engine serves all spans."""
+        """Whether no pending commit concerns the reader, so that one state of the engine serves all spans."""
         self._leader = leader
         self._reverse: bool = call.reverse
         self._most: int = call.most
@@ -322,7 +322,7 @@ def _filter_of(leader: Leader, data: bytes) -> Passes | None:
 async def _settled_part(
     leader: Leader, low: bytes, high: bytes, timestamp: Timestamp, reverse: bool
 ) -> tuple[bytes, bytes, Values]:
-    """Wait for the open marks of a span. Return its first part, and what is committed there but not in the engine."""
+    """Wait for a span's open commits. Return its first part, and what is committed there but not in the engine."""
     while True:
         commits = leader.pending.visible_in(low, high, timestamp)
         still_open = [commit for commit in commits if not commit.committed]

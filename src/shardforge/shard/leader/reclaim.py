@@ -26,7 +26,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import Location, MovedError
-from shardforge.shard.leader.recovery import recover_marks, recover_receipts
+from shardforge.shard.leader.recovery import recover_pending, recover_receipts
 from shardforge.storage.damage import DamageError
 
 ANSWER_SECONDS: Final = 1.0
@@ -43,7 +43,7 @@ class ReclaimedLock(msgspec.Struct, frozen=True, array_like=True):
     txn: TxnId
     lock_epoch: Timestamp
     streaming: bool
-    """Whether it has not begun to commit, so that its intents need no marks."""
+    """Whether it has not begun to commit, so that its intents need no pending commits."""
     locks: Sequence[tuple[bytes, LockStrength, int]]
     """The key, the strength and the version of each."""
 
@@ -97,7 +97,7 @@ async def _take_office(leader: Leader, *, first: bool) -> None:
     if replica.id == META_SHARD:
         leader.leaders.authority.begin(replica)
     with _awaited(leader) if first else nullcontext():  # nobody waits for a leader that fails again and again
-        await preemptible(recover_marks(leader, leader.leaders.blocking))
+        await preemptible(recover_pending(leader, leader.leaders.blocking))
         await run_preemptible(recover_receipts, leader, leader.receipts)
     tenure = await leader.oracle.reach(INFINITY)  # the shard may hold the rows of a reserved timestamp
     while not leader.lease.held():  # so the next leader allocates a later one

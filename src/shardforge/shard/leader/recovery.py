@@ -1,4 +1,4 @@
-"""A new leader finds the intents in its shard. They become marks, for which readers wait (rules R2 and R5)."""
+"""A new leader finds its shard's intents. They become pending commits, for which readers wait (rules R2 and R5)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct
 from shardforge.scheduler.yielding import each, yield_now
 from shardforge.shard.command import Intent, decode_intent, file_name
-from shardforge.shard.leader.marks import Pending, PendingCommit
+from shardforge.shard.leader.pending import Pending, PendingCommit
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.reader import ShardReader
 from shardforge.storage import mvcc
@@ -73,8 +73,8 @@ async def _keys_of_file(shard: ShardReader, blocking: Blocking, first: bytes, in
     return [key[1:-8] for key, _ in pairs]
 
 
-async def recover_marks(shard: ShardReader, blocking: Blocking) -> None:
-    """Mark the intents that the shard holds. Nobody writes any meanwhile. It yields."""
+async def recover_pending(shard: ShardReader, blocking: Blocking) -> None:
+    """Make pending commits of the shard's intents. Nobody writes any meanwhile. It yields."""
     shard.pending.clear()
     by_txn: dict[int, PendingCommit] = {}
     in_files: dict[int, list[bytes]] = {}
@@ -102,7 +102,7 @@ def _with_files(intents: Sequence[bytes], in_files: Sequence[bytes]) -> list[byt
 
 
 async def add_in_steps(pending: Pending, commit: PendingCommit) -> bool:
-    """Set a mark of many keys, letting others run. False: see `Pending.extend`."""
+    """Add a pending commit of many keys, letting others run. False: see `Pending.extend`."""
     pending.open(commit)
     for start in range(0, len(commit.keys), INTENTS_A_TURN):
         if start:

@@ -13,7 +13,7 @@ from functools import partial
 from shardforge.ids import TxnId
 from shardforge.shard.command import Outcome, Resolve
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.verdicts import Verdict, timestamp_of
 
 KEYS_A_STEP = 125

@@ -1,6 +1,6 @@
 """Rule R3: after its timestamp is allocated, a transaction's locks still stand, and what it has read is unchanged.
 
-Others run amid the check of many rows. That does no harm: whoever sets a mark meanwhile allocates a later timestamp.
+Others run amid the check of many rows. That does no harm: whoever prewrites meanwhile allocates a later timestamp.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.yielding import unbroken, yield_now
 from shardforge.shard.leader.leader import Leader, lost_locks
-from shardforge.shard.leader.marks import PendingCommit
 from shardforge.shard.leader.messages import DONE, Check, Done, Handled, Reads
+from shardforge.shard.leader.pending import PendingCommit
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 

@@ -9,10 +9,10 @@ from shardforge.shard.leader.messages import Answer, Call
 
 
 class Pull(Call["Pulled"], frozen=True, tag=40):
-    """Asks for the hints that a subscriber does not have yet. It may be repeated, and may come late."""
+    """Asks for the hints that a watcher does not have yet. It may be repeated, and may come late."""
 
     node: NodeId
-    subscriber: int
+    watcher: int
     spans: Sequence[Bounds]
     """In order."""
     infix: bytes
@@ -20,10 +20,10 @@ class Pull(Call["Pulled"], frozen=True, tag=40):
     hints_max: int
     watch: int
     taken: int
-    """The subscriber has so many hints of that watch."""
+    """The watcher has so many hints of that watch."""
     timestamp: Timestamp
-    marked_max: int | None
-    """None waits for the marks that may end up at or before the timestamp. Else so many of their keys are named."""
+    pending_max: int | None
+    """None waits for the commits that may end up at or before the timestamp. Else so many of their keys are named."""
 
 
 class Pulled(Answer, frozen=True, tag=140):
@@ -36,5 +36,5 @@ class Pulled(Answer, frozen=True, tag=140):
     more: bool
     closed: Timestamp
     """No further hint will be at or below it."""
-    marked: Sequence[bytes] | None
+    pending: Sequence[bytes] | None
     """None: they are too many."""

@@ -20,7 +20,7 @@ from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
-from shardforge.shard.leader.marks import PendingCommit
+from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.leader.watch_messages import Pull, Pulled
 
@@ -102,16 +102,18 @@ class Watch:
         if call.watch == self.number:
             self.forget(call.taken)
         self._armed = True
-        marks = _marks(self._leader, call)
-        closed = min([call.timestamp, *(Timestamp(one.timestamp - 1) if one.timestamp else one.floor for one in marks)])
-        marked = None
-        if sum(len(one.keys) for one in marks) <= (call.marked_max or 0):
-            marked = [key for one in marks for key in one.keys if self._is_mine(key)]
-        return Pulled(self.number, self.floor, self.hints[:PAGE_HINTS], len(self.hints) > PAGE_HINTS, closed, marked)
+        commits = _pending_in_spans(self._leader, call)
+        closed = min(
+            [call.timestamp, *(Timestamp(one.timestamp - 1) if one.timestamp else one.floor for one in commits)]
+        )
+        pending = None
+        if sum(len(one.keys) for one in commits) <= (call.pending_max or 0):
+            pending = [key for one in commits for key in one.keys if self._is_mine(key)]
+        return Pulled(self.number, self.floor, self.hints[:PAGE_HINTS], len(self.hints) > PAGE_HINTS, closed, pending)
 
 
-def _marks(leader: Leader, call: Pull) -> list[PendingCommit]:
-    """The marks that a reader of the spans has to heed (rule R2)."""
+def _pending_in_spans(leader: Leader, call: Pull) -> list[PendingCommit]:
+    """The pending commits that a reader of the spans has to heed (rule R2)."""
     return [
         commit
         for commit in leader.pending.commits.values()
@@ -161,8 +163,8 @@ class Watches:
         return watcher is not None
 
     async def _on_pull(self, leader: Leader, call: Pull) -> Pulled:
-        leader.oracle.hear(call.timestamp)  # marks that are set from now on are later
-        for commit in _marks(leader, call) if call.marked_max is None else ():
+        leader.oracle.hear(call.timestamp)  # what is prewritten from now on is later
+        for commit in _pending_in_spans(leader, call) if call.pending_max is None else ():
             while leader.pending.commits.get(commit.txn) is commit and commit.hides_from(call.timestamp):
                 await leader.wait_for(commit)
         leader.check()

@@ -22,7 +22,7 @@ UNREAD_MAX: Final = 40_000
 """Of more changed keys none is kept, and the table is scanned."""
 RECENT_MAX: Final = 20_000
 """Keys that are remembered for readers with older snapshots."""
-MARKED_MAX: Final = 5_000
+PENDING_MAX: Final = 5_000
 """A query does without the index while more keys are being committed in one shard."""
 
 
@@ -38,7 +38,7 @@ class ChangedKeys:
         self._oracle = coordinator.oracle
         self._pulling = asyncio.Lock()
         self._pulled = Timestamp(0)
-        self._marked: list[bytes] | None = None
+        self._pending: list[bytes] | None = None
         """The keys that were being committed at the last pull, perhaps up to its timestamp; None: too many."""
         self._unread: dict[bytes, Timestamp] = {}
         self._recent: deque[tuple[Timestamp, dict[bytes, Timestamp]]] = deque()
@@ -59,7 +59,7 @@ class ChangedKeys:
         async with self._pulling:
             if self._pulled < snapshot and self._missed < INFINITY:
                 at = self._oracle.last if snapshot == INFINITY else max(snapshot, self._oracle.last)
-                self._marked, self._pulled = await self._watcher.pull(at, MARKED_MAX), at
+                self._pending, self._pulled = await self._watcher.pull(at, PENDING_MAX), at
 
     def _note(self, hints: Sequence[Hint]) -> None:
         unread = self._unread
@@ -132,10 +132,10 @@ class ChangedKeys:
         snapshot = transaction.snapshot
         if snapshot < self._since or len(self._unread) > most or transaction.streamed is not None:
             return None
-        if self._marked is None or self._watcher.gap is not None:
+        if self._pending is None or self._watcher.gap is not None:
             self.noted.set()
             return None
-        keys = [*self._unread, *self._marked]
+        keys = [*self._unread, *self._pending]
         for at, done in reversed(self._recent):
             if at <= snapshot:
                 break

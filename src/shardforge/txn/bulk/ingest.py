@@ -2,10 +2,10 @@
 
 The versions are of keys that nobody can name before a later commit: a new index, a rewritten table, a table that is
 being loaded or restored. So nothing is locked or validated. But whoever reads versions by their time (backups,
-change feeds, readers on other nodes) must not pass the files' timestamp before they are linked: a mark without
-keys stands for them.
+change feeds, readers on other nodes) must not pass the files' timestamp before they are linked: a pending commit
+without keys stands for them.
 
-    mark in each shard -> timestamp -> files are written -> pieces through the logs -> Ingest -> it goes
+    Prewrite in each shard -> timestamp -> files are written -> pieces through the logs -> Ingest -> it goes
 
 When a shard changes hands meanwhile its part is refused, and all is done again with another timestamp. What was linked
 already stays: the same rows at two moments.

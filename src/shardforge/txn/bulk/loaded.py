@@ -1,6 +1,6 @@
 """Rows that become files when their transaction commits: those of a large COPY, beside rows that others use.
 
-Somebody else has the rows (`sql.bulk`). The transaction knows their keys, and has locked and marked them
+Somebody else has the rows (`sql.bulk`). The transaction knows their keys, and has locked and prewritten them
 as any others. What differs is what lies between its timestamp and the end:
 
     timestamp -> files of versions of that time -> PrepareFile and the pieces, in each shard -> CommitRecord -> Link
@@ -10,7 +10,7 @@ not wait. Only who comes when it took longer than expected does, and who wants o
 
 A file is one intent, on its first key, so a crash leaves an orphan that its leader settles (rule R5). Until a file is
 linked the engine has none of its rows, so readers of its keys wait for that. When a leader changes before the decision,
-all marks and files are taken back, and the files are made again with a new timestamp.
+all pending commits and files are taken back, and the files are made again with a new timestamp.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from shardforge.ports import Blocking
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.command import PrepareFile, file_name
-from shardforge.shard.leader.messages import Unmark
+from shardforge.shard.leader.messages import UndoPrewrite
 from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.txn.bulk.pieces import ATTEMPTS_MAX, RefusedError, SortedFile, count_of, order, remove, send
 
@@ -40,7 +40,7 @@ UNREAD: Final = b""
 KEYS_A_CALL: Final = 4_000
 AHEAD_MIN_US: Final = 300_000
 AHEAD_A_KEY_US: Final = 4
-"""Making files and sending them takes so long, from the first mark to the last link."""
+"""Making files and sending them takes so long, from the first prewrite to the last link."""
 AHEAD_MAX_US: Final = WINDOW_US // 2
 """The oracle's window reaches so far at any time."""
 
@@ -56,13 +56,13 @@ class Source(NamedTuple):
 async def announce_loaded(
     coordinator: Coordinator, transaction: Transaction, streamed: Streamed, shards: Mapping[Shard, Timestamp]
 ) -> Timestamp | None:
-    """Give the leaders the keys to mark, and reserve a timestamp for the files. `shards`: as in `RowLocks`.
+    """Give the leaders the keys to prewrite, and reserve a timestamp for the files. `shards`: as in `RowLocks`.
 
     0: none can be reserved. None: a leader has changed.
     """
     step, left = transaction.row_locks.next_step(), iter(streamed.loaded)
     if None in await ask_all(
-        [(shard, Unmark(transaction.id, step, lock_epoch)) for shard, lock_epoch in shards.items()]
+        [(shard, UndoPrewrite(transaction.id, step, lock_epoch)) for shard, lock_epoch in shards.items()]
     ):
         return None
     while portion := list(islice(left, KEYS_A_CALL)):
@@ -84,7 +84,7 @@ async def stage(
     timestamp: Timestamp,
     shards: Collection[Shard],
 ) -> bool:
-    """Have the rows written, and sent to the leaders that have marked them. False: a leader has changed.
+    """Have the rows written, and sent to the leaders that have prewritten them. False: a leader has changed.
 
     Raises: StorageError; 40001 when that has happened too often.
     """

@@ -47,10 +47,10 @@ async def remove(blocking: Blocking, path: str) -> None:
 
 
 async def order(shard: Shard, txn: TxnId, *commands: Command, step: int = 0) -> None:
-    """Have commands applied under a transaction's mark. Raises: RefusedError, StorageError, 57P03."""
+    """Have commands applied under a transaction's pending commit. Raises: RefusedError, StorageError, 57P03."""
     try:
         refused = None in await ask_all([(shard, Order(command, txn, step)) for command in commands])
-    except TransactionError as error:  # the mark is gone
+    except TransactionError as error:  # the pending commit is gone
         raise RefusedError from error
     if refused:
         raise RefusedError

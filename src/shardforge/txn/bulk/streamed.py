@@ -1,8 +1,8 @@
 """A large transaction writes intents in its shards, long before its COMMIT.
 
-    written in memory -> more than `sql.transaction_stream_size` -> Stream to each shard -> COMMIT marks them all
+    written in memory -> more than `sql.transaction_stream_size` -> Stream to each shard -> COMMIT prewrites them all
 
-Nobody sees them before they are marked, and the row locks keep writers away. The transaction itself reads them back
+Nobody sees them before they are prewritten, and the row locks keep writers away. The transaction itself reads them back
 from the leaders. They outlive a leader as its locks do, by the reclaim. With a savepoint set nothing is streamed
 before COMMIT, as it may be wanted back.
 """

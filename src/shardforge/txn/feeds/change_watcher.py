@@ -122,16 +122,16 @@ class ChangeWatcher:
 
     # ---- hints -----------------------------------------------------------------------------------
 
-    async def pull(self, timestamp: Timestamp, marked_max: int | None = None) -> list[bytes] | None:
+    async def pull(self, timestamp: Timestamp, pending_max: int | None = None) -> list[bytes] | None:
         """Deliver the commits up to a timestamp that was allocated, and perhaps later ones.
 
-        With `marked_max` it waits for no commit under way, and returns their keys; None where a shard has more.
+        With `pending_max` it waits for no commit under way, and returns their keys; None where a shard has more.
         """
         self._oracle.hear(timestamp)
         nothing = Pulled(0, timestamp, (), False, timestamp, ())
         last = {shard: nothing for shard, part in self._divided().items() if _is_quiet(shard, part, timestamp)}
         while shards := [shard for shard in self._divided() if shard not in last or last[shard].more]:
-            calls = [(shard, self._call(self._parts[shard], timestamp, marked_max)) for shard in shards]
+            calls = [(shard, self._call(self._parts[shard], timestamp, pending_max)) for shard in shards]
             for shard, answer in zip(shards, await ask_all(calls), strict=True):
                 if answer is not None:
                     last[shard] = answer
@@ -140,9 +140,9 @@ class ChangeWatcher:
                         await yield_now()
         answers = [last[shard] for shard in self._parts]
         self.closed = max(self.closed, min(answer.closed for answer in answers))
-        if any(answer.marked is None for answer in answers):
+        if any(answer.pending is None for answer in answers):
             return None
-        return [key for answer in answers for key in filter(self.owns, answer.marked or ())]
+        return [key for answer in answers for key in filter(self.owns, answer.pending or ())]
 
     def _divided(self) -> dict[Shard, _Part]:
         router = self._client.router
@@ -155,10 +155,10 @@ class ChangeWatcher:
             self._generation = router.generation
         return self._parts
 
-    def _call(self, part: _Part, timestamp: Timestamp, marked_max: int | None) -> Pull:
+    def _call(self, part: _Part, timestamp: Timestamp, pending_max: int | None) -> Pull:
         share = HINTS_MAX // min(len(self._parts), 4)
         return Pull(
-            self._node, self._number, part.spans, self._infix, share, part.watch, part.taken, timestamp, marked_max
+            self._node, self._number, part.spans, self._infix, share, part.watch, part.taken, timestamp, pending_max
         )
 
     def _take(self, shard: Shard, answer: Pulled) -> None:

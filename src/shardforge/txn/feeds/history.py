@@ -2,7 +2,7 @@
 
     protect versions from T on  ->  every commit at or below T is applied  ->  pages of pairs, in key order
 
-After the second step nothing hides what T sees: no mark, no intent. So a page is a plain walk over stored
+After the second step nothing hides what T sees: no pending commit, no intent. So a page is a plain walk over stored
 versions, wherever the shard is led, and whichever node is asked. Reading is refused when no protected timestamp covers
 it (`txn/feeds/protected_timestamps.py`).
 """

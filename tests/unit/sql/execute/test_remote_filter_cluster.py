@@ -15,7 +15,7 @@ from shardforge.ids import ShardId
 from shardforge.shard.client import Shard
 from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.leader.messages import Answer, Call, Scanned
-from shardforge.shard.leader.orphans import marked_in
+from shardforge.shard.leader.orphans import pending_in
 from shardforge.testing import Cluster, cluster
 
 ROWS = 10_000
@@ -60,7 +60,7 @@ def without_a_replica(made: Cluster) -> int:
         status = made._do(node.operations.status())
         [shard] = [one for one in status["shards"] if one["id"] == DATA]
         placed = len(shard["voters"]) == 3 and not shard["learners"] and shard["leader"] == status["serving_node"]
-        if placed and not made._do(marked_in(node.sessions.instance.store.coordinator.client, [ALL_KEYS])):
+        if placed and not made._do(pending_in(node.sessions.instance.store.coordinator.client, [ALL_KEYS])):
             [spare] = {1, 2, 3, 4} - set(shard["voters"])
             return spare
         assert time.monotonic() < deadline, status

@@ -236,7 +236,7 @@ async def test_a_commit_in_doubt_tells_nobody_before_it_is_known(refusal: str, t
             patch.object(CommitProcess, "_make", side_effect=DatabaseError("no", refusal)) if refusal else nullcontext()
         ):
             commit._in_task(commit._begin_slowly())
-            await until(lambda: commit._transaction.state not in (TxnState.COMMITTING, TxnState.MARKING))
+            await until(lambda: commit._transaction.state not in (TxnState.COMMITTING, TxnState.PREWRITING))
         assert heard.take() == told
 
 

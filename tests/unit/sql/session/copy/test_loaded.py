@@ -187,14 +187,14 @@ async def test_nobody_waits_while_files_are_made(files: list[int], monkeypatch: 
 @pytest.mark.interpreted
 async def test_no_client_is_told_before_its_rows_are_there(monkeypatch: pytest.MonkeyPatch) -> None:
     linking, going_on = asyncio.Event(), asyncio.Event()
-    link = endings._end_mark
+    link = endings._end_pending
 
     async def held(*arguments: Any) -> None:
         linking.set()
         await going_on.wait()
         await link(*arguments)
 
-    monkeypatch.setattr(endings, "_end_mark", held)
+    monkeypatch.setattr(endings, "_end_pending", held)
     monkeypatch.setattr(loaded, "AHEAD_MIN_US", loaded.AHEAD_MAX_US)
     config = replace(MEMORY, replication=replace(MEMORY.replication, async_replication=True))
     async with node_with_rows(config) as (node, session), copying(session, COMMAND) as copy:
@@ -227,7 +227,7 @@ async def test_the_next_start_ends_what_a_crash_left_half_done(
         sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=3),
     )
     reached, going_on = asyncio.Event(), asyncio.Event()
-    owner, name = (endings, "_end_mark") if decided else (commit, "stage")
+    owner, name = (endings, "_end_pending") if decided else (commit, "stage")
     step = getattr(owner, name)
 
     async def held(*arguments: Any) -> Any:

@@ -1,15 +1,15 @@
-"""The marks of one shard: what its leader knows of each commit from its beginning until it is in the engine.
+"""The pending commits of one shard: what its leader knows of each commit from its beginning until it is in the engine.
 
 A `PendingCommit` stands for all keys that one transaction is committing in this shard. One key goes this way:
 
-    free --> locked --> MARKED ---------------------------------------------> free
+    free --> locked --> PREWRITTEN -----------------------------------------> free
                           |       the deciding entry is applied, or refused     ^
                           v                                                     | Resolve
                        PREPARED --Finish--> ENDING --+--> COMMITTED ------------+
                                                      +--- aborted --------------+
 
-Readers wait while the key is MARKED, PREPARED or ENDING. Once it is COMMITTED they get the new value, and the next
-writer may lock and mark the key.
+Readers wait while the key is PREWRITTEN, PREPARED or ENDING. Once it is COMMITTED they get the new value, and the next
+writer may lock and prewrite the key.
 
 Invariant: a key has one open pending commit at most (row locks exclude writers; rule R1), so a reader that finds none
 may trust the engine alone, and pays one dictionary look-up to know it (rule R2).
@@ -31,7 +31,7 @@ _NOTHING_BELOW: dict[bytes, PendingCommit] = {}
 class Phase(enum.Enum):
     """How far a pending commit has come."""
 
-    MARKED = enum.auto()
+    PREWRITTEN = enum.auto()
     """Its writes are only in this tenure's memory. They go into the log with the decision."""
     PREPARED = enum.auto()
     """Its writes are intents, or are ordered as such. The record beside its anchor decides."""
@@ -79,7 +79,7 @@ class PendingCommit:
         """Where its record is, once it is prepared."""
         self.below: dict[bytes, PendingCommit] = _NOTHING_BELOW
         """Older ones on the same keys, committed and not applied yet."""
-        self.phase = Phase.MARKED
+        self.phase = Phase.PREWRITTEN
         self.resolve_first: Callable[[Collection[bytes]], None] | None = None
         """Orders the resolution of some keys before anything that is proposed from now on, while it is under way."""
         self.places: Collection[bytes] = ()
@@ -99,7 +99,7 @@ class PendingCommit:
 
     def prepare(self, anchor: bytes) -> None:
         """It has intents from now on, which name the anchor."""
-        assert self.phase is Phase.MARKED, "it is prepared once"
+        assert self.phase is Phase.PREWRITTEN, "it is prepared once"
         self.phase, self.anchor = Phase.PREPARED, anchor
 
     def end(self) -> bool:
@@ -209,7 +209,7 @@ class Pending:
                 return False
             for other in others.values():
                 if other.resolve_first is not None:
-                    other.resolve_first([key for key, mark_of_key in below.items() if mark_of_key is other])
+                    other.resolve_first([key for key, commit_of_key in below.items() if commit_of_key is other])
             if commit.below:
                 commit.below.update(below)
             else:
