@@ -30,7 +30,7 @@ INFINITY = Timestamp(2**63 - 1)
 
 SESSIONS_PER_NODE = 1 << 16
 SESSION_NODES = 1 << 14
-"""A session's process id has 31 bits: a counter, its node, and whether it reads the past."""
+"""A session's process id has 31 bits: a counter, its node, and whether its reads are stale."""
 
 
 def node_of_session(process_id: int) -> NodeId:

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from shardforge.rpc.peers import Peers
+from shardforge.rpc.peers import PeerGroup
 from shardforge.rpc.processes import ProcessCalls
 from shardforge.shard.leader.messages import Allocate, Renew
 from shardforge.sql.catalog.sharing import journal, notes
@@ -130,7 +130,7 @@ MUTANTS = {
     "silence taken for death": (
         ddl_waits_for_a_living_process_that_it_cannot_reach,
         (
-            Peers.ask,
+            PeerGroup.ask,
             "await self.membership.calls.everywhere(method, argument, self.others)",
             "dict.fromkeys(self.others if method.gives is bool else (), True)"
             " | await self.membership.calls.gather(method, argument)",
@@ -142,7 +142,7 @@ MUTANTS = {
     ),
     "notes of the dead go before the catalog is read": (
         a_process_dies_between_its_commit_and_the_announcement,
-        (Peers._forget, "await self.persist(self._catch_up)", "pass"),
+        (PeerGroup._forget, "await self.persist(self._catch_up)", "pass"),
     ),
     "old table locks come back": (
         a_request_comes_after_its_transaction,

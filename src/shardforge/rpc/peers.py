@@ -19,7 +19,7 @@ CALL_SECONDS: Final = 0.5
 _BACKOFF: Final = Backoff(0.2, 0.2)
 
 
-class Peers:
+class PeerGroup:
     """The processes of one membership. One that has left the roster counts until `catch_up` has succeeded."""
 
     def __init__(self, membership: Process, clock: Clock, catch_up: Callable[[], Awaitable[None]]) -> None:

@@ -8,8 +8,8 @@ A `Replica` is one node's copy of a shard. A command takes this way:
     Application.apply(command)           once a majority has it: one batch for the engine, with the entry's number
     done(outcome)                        the proposer is told
 
-`descriptor`, `command`, `split` and `pending` decide without waiting. `host` holds all replicas of a node, and `router`
-finds the shard of a key. `remote/` reaches shards that other nodes lead, `snapshot/` copies a replica's state to
+`descriptor`, `command`, `split` and `application` decide without waiting. `host` holds all replicas of a node, and
+`router` finds the shard of a key. `client` calls the leader of any shard, `snapshot/` copies a replica's state to
 another node, and `repair/` deals with damaged files.
 
 Invariants: every replica applies the same commands in the same order, each batch together with its entry's number.

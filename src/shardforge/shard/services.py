@@ -29,11 +29,11 @@ class Reclaimer(Protocol):
     """The transactions of this node's process, as leaders ask for them."""
 
     def claims(self, incarnation: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
-        """See `LOCK_RECLAIM`."""
+        """A page of the locks in a shard, and whether more follow."""
         ...
 
     def living(self, txns: list[TxnId]) -> list[TxnId]:
-        """See `LIVING`."""
+        """Those of the transactions that have not ended."""
         ...
 
 

@@ -178,7 +178,7 @@ class SimNode:
 
     @property
     def standby(self) -> Instance | None:
-        """The instance that reads the past, while this node reaches no majority."""
+        """The instance of stale reads, while this node reaches no majority."""
         return None if self.lifecycle is None else self.lifecycle.stale_reads.standby
 
     @property

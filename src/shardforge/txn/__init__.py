@@ -5,7 +5,7 @@ it calls through `shard.client`. docs/ARCHITECTURE.md has the rules R1 to R8 tha
 
     a transaction     transaction  states  writes  point_reads  spans  row_locks  bulk/ (large ones)
     COMMIT            commit  attempt  commit_keys  records
-    the process       store  membership  claims  deadlock
-    old versions      snapshots  holds  history  feed  backlog  past/ (stale reads)
-    the controller    shards/ (the map, merges)
+    the process       store  membership  reclaim  deadlock
+    old versions      snapshots  feeds/ (commits in their order)  stale/ (stale reads)
+    the controller    shards/ (its rows, the map)
 """

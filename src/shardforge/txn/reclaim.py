@@ -17,7 +17,7 @@ KEYS_A_PAGE: Final = 4_000
 
 
 class ReclaimedLocks:
-    """See `Reclaimer`."""
+    """Tells leaders which of this process's transactions live, and which locks they hold."""
 
     def __init__(self, incarnation: int, live: dict[TxnId, Transaction], lone: set[TxnId]) -> None:
         self._incarnation = incarnation
@@ -27,11 +27,11 @@ class ReclaimedLocks:
         """The tenure that each shard's reclaim is for, and the keys that are left to look at."""
 
     def living(self, txns: list[TxnId]) -> list[TxnId]:
-        """See `LIVING`."""
+        """Those of the transactions that have not ended."""
         return [txn for txn in txns if txn in self._live or txn in self._lone]
 
     def claims(self, incarnation: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
-        """See `LOCK_RECLAIM`. No lock in the shard is granted between two pages."""
+        """A page of the locks in a shard, and whether more follow. None is granted there between two pages."""
         if incarnation != self._incarnation:
             return [], False
         shard, span = location.descriptor.id, location.descriptor.span

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 
 class RemoteFilter:
-    """One scan's. `make` gives the bytes, empty when all rows pass; it is asked once, if a remote shard is read."""
+    """A scan's filter, which `make` encodes when a remote shard is first read. Empty bytes let all rows pass."""
 
     __slots__ = ("_data", "_make")
 

@@ -70,7 +70,7 @@ class _Ahead:
 
 
 class RowLocks:
-    """One transaction's."""
+    """The row locks of one transaction, and the shards that have granted them."""
 
     def __init__(self, coordinator: Coordinator, txn: TxnId) -> None:
         self.held: KeyTable[HeldLock] = KeyTable()

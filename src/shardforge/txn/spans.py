@@ -41,7 +41,7 @@ SEEK_STEPS: Final = 8
 
 
 class SpanScan(Scan):
-    """See `Scan`. It reads at the snapshot that its reader has when it is first asked."""
+    """A scan over shards. It reads at the snapshot that its reader has when it is first asked."""
 
     def __init__(
         self,

@@ -22,7 +22,7 @@ WRITE_BYTES: Final = 850
 STREAMED_BYTES: Final = 300
 """About what one takes besides its key once it is an intent: its place, its lock, its part of the commit (measured)."""
 STREAM_SIZE: Final = 32 << 20
-"""See `sql.transaction_stream_size`, whose default it is."""
+"""Beyond so many bytes, writes become intents. It is the default of `sql.transaction_stream_size`."""
 FREE_BYTES: Final = 1 << 16
 """A transaction takes so much without asking."""
 GRANT_BYTES: Final = 1 << 20

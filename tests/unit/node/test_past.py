@@ -1,4 +1,4 @@
-"""Reads of the past, and cursors of change feeds, outlive a restart and a change of the controller."""
+"""Stale reads, and cursors of change feeds, outlive a restart and a change of the controller."""
 
 from __future__ import annotations
 

@@ -4,14 +4,14 @@ from shardforge.shard.leader.request_rate import SAMPLE, RequestRate
 
 
 def test_the_sample_has_the_latest_keys_in_their_order() -> None:
-    load, keys = RequestRate(7), [b"h%05d" % number for number in range(2 * SAMPLE + 9)]
+    load, keys = RequestRate(), [b"h%05d" % number for number in range(2 * SAMPLE + 9)]
     for key in keys:
         load.asked(key)
     assert load.sample() == keys[-SAMPLE:]
 
 
 def test_the_counts_begin_again_and_the_sample_stays() -> None:
-    load = RequestRate(7)
+    load = RequestRate()
     load.asked(b"h", 8)
     load.called(2, 3)
     load.called(2, 1)

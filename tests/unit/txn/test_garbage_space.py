@@ -1,4 +1,4 @@
-"""On a nearly full disk, old row versions go at once; otherwise they stay for readers of the past."""
+"""On a nearly full disk, old row versions go at once; otherwise they stay for stale readers."""
 
 from shardforge.storage.space import Pressure, Space
 from tests.inprocess import run, running_node, session_of

@@ -6,7 +6,7 @@ tenure, so a late message dies with it.
 
     service     begins and ends tenures, and takes calls (`messages`), from other nodes through `inbox`
     leader      the state of a tenure: `locks`, `pending`, and a holder for each transaction
-    reads       locking     commits     loads       the calls
+    reads       locking     commits     bulk_loads  the calls
     local       the door for this process's own transactions, where no call is needed
     orphans     what lost processes have left
     garbage     versions that nobody reads any more

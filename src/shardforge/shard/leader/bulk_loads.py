@@ -67,7 +67,7 @@ async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, 
 
 
 async def stream(leader: Leader, call: Stream) -> Granted:
-    """See `Stream`."""
+    """Replicate intents, once no other transaction may commit their keys. A late copy is refused by its step."""
     txn, keys = call.txn, [key for key, _ in call.writes]
     holder = leader.holder(txn)
     await load_admitted(leader, txn)
@@ -146,7 +146,7 @@ def _large_commit(holder: Holder) -> PendingCommit:
 
 
 async def undo_prewrite(leader: Leader, call: UndoPrewrite) -> Done:
-    """See `UndoPrewrite`."""
+    """Go back to streaming, once the transaction's commands are applied. Raises 40001 if it is ending."""
     holder = leader.holder(call.txn)
     await leader.idle(call.txn)
     leader.check_holder(holder)
@@ -183,7 +183,7 @@ async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommi
 
 
 async def order(leader: Leader, call: Order) -> Done:
-    """See `Order`."""
+    """Return when a command is applied. A `Clear` first waits for the pending commits in its spans."""
     command: Any = call.command
     if isinstance(command, Clear):
         for start, end in command.spans:  # a commit that is resolved later would leave rows behind

@@ -122,7 +122,7 @@ class Leader(ShardReader):
         """Whether the shard may have records that no process will remove."""
         self.pausing_loads = 0
         self.listeners: list[CommitListener] = list(leaders.listeners)
-        self.load = RequestRate(replica.id)
+        self.load = RequestRate()
         self.garbage: deque[Superseded] = deque()
         self.tasks = Tasks()
         self.changed = Signal()
@@ -299,7 +299,7 @@ class Leader(ShardReader):
     # ---- the log ---------------------------------------------------------------------------------
 
     def prepared(self, txn: TxnId) -> Mapping[bytes, bytes | None] | None:
-        """See `Prepared`."""
+        """The values of a transaction's intents, if they are in memory, so that resolving need not read them."""
         commit = self.pending.commits.get(txn)
         return None if commit is None else commit.values
 
@@ -363,7 +363,7 @@ class Leader(ShardReader):
         return any(len(commit.keys) > OCCUPYING or bool(commit.files) for commit in self.pending.commits.values())
 
     def loads_paused(self, seconds: float) -> AbstractAsyncContextManager[None]:
-        """See `pauses.loads_paused`."""
+        """Wait for the loads under way, and hold new ones back, so that the shard can be split or merged."""
         return loads_paused(self, seconds)
 
 

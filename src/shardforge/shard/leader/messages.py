@@ -67,7 +67,7 @@ class Done(Answer, frozen=True, tag=100):
 
 
 class Moved(Answer, frozen=True, tag=101):
-    """See `MovedError`."""
+    """The tenure is over. The caller gets a `MovedError`."""
 
 
 class Working(Answer, frozen=True, tag=102):

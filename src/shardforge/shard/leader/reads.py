@@ -135,7 +135,7 @@ def _small_version(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry | 
 
 
 def read_keys(leader: Leader, call: ReadKeys) -> Found | Coroutine[Any, Any, Found]:
-    """See `ReadKeys`."""
+    """Read a few keys in place. Many keys, a large row or a pending commit need a task."""
     _admit(leader, call.timestamp)
     found: list[Entry] = []
     if len(call.keys) > ROWS or leader.pending.by_key.has_any(call.keys):
@@ -292,7 +292,7 @@ class _Page:
 
 
 async def scan_past_damage(leader: Leader, call: ScanPastDamage) -> Salvaged:
-    """See `ScanPastDamage`."""
+    """Read what damaged files still give, after waiting for pending commits as any reader does."""
     _admit(leader, call.timestamp)
     high, lost = call.end, None
     values: Values = {}
@@ -358,7 +358,7 @@ def _add_intents(leader: Leader, low: bytes, high: bytes, found: dict[TxnId, Val
 
 
 async def intents_in(leader: Leader, call: IntentsIn) -> Intents:
-    """See `IntentsIn`. Raises 40001 where they may have been taken back."""
+    """Read a transaction's own intents in a span. Raises 40001 where they may have been taken back."""
     found: dict[TxnId, Values] = {call.txn: {}}
     low, high = await run_preemptible(_add_intents, leader, call.start, call.end, found, call.reverse)
     leader.check()
@@ -368,7 +368,7 @@ async def intents_in(leader: Leader, call: IntentsIn) -> Intents:
 
 
 async def intents_on(leader: Leader, call: IntentsOn) -> Intents:
-    """See `IntentsOn`. Raises 40001 where they were taken back."""
+    """Read a transaction's own intents by their keys. Raises 40001 where they were taken back."""
     return Intents(b"", b"", await run_preemptible(_own_intents, leader, call))
 
 
@@ -391,7 +391,7 @@ def _own_intents(leader: Leader, call: IntentsOn) -> Values:
 
 
 async def versions_in(leader: Leader, call: VersionsIn) -> Versions:
-    """See `VersionsIn`. The versions of one key come together."""
+    """List applied versions. The caller has closed their time. Those of one key come together."""
     _admit(leader, call.since)
     found: list[tuple[bytes, Timestamp]] = []
     for portion in mvcc.version_portions(Outline(leader.engine), call.start, call.end, call.since, call.until):
@@ -405,7 +405,7 @@ async def versions_in(leader: Leader, call: VersionsIn) -> Versions:
 
 
 async def read_changes(leader: Leader, call: ReadChanges) -> Changed:
-    """See `ReadChanges`."""
+    """Read each row before and after a commit. Raises 72000 if the older version may be gone."""
     values: list[tuple[bytes | None, bytes | None]] = []
     size = 0
     for timestamp, key in call.commits:
@@ -425,7 +425,7 @@ async def read_changes(leader: Leader, call: ReadChanges) -> Changed:
 
 
 async def landmarks_in(leader: Leader, call: LandmarksIn) -> Landmarks:
-    """See `LandmarksIn`."""
+    """Read the files' indexes on a thread. The answer is only an estimate, so it waits for no commit."""
     leader.check()
     start, end = max(call.start, leader.descriptor.span.start), min(call.end, leader.descriptor.span.end)
     if start >= end:
@@ -437,7 +437,7 @@ async def landmarks_in(leader: Leader, call: LandmarksIn) -> Landmarks:
 
 
 async def pairs_in(leader: Leader, call: PairsIn) -> Pairs:
-    """See `PairsIn`."""
+    """Read the engine as it stands, without regard to pending commits."""
     leader.check()
     pairs: list[Pair] = await run_preemptible(list, islice(leader.engine.scan(call.start, call.end), call.count_max))
     leader.check()
@@ -445,7 +445,7 @@ async def pairs_in(leader: Leader, call: PairsIn) -> Pairs:
 
 
 async def close(leader: Leader, call: Close) -> ClosedAt:
-    """See `Close`."""
+    """Keep new commits above the timestamp. With `wait`, also wait for those that may end up at or below it."""
     leader.check()
     leader.oracle.hear(call.timestamp)
     if call.wait:
@@ -459,5 +459,5 @@ async def close(leader: Leader, call: Close) -> ClosedAt:
 
 
 def describe(leader: Leader, _call: Describe) -> Description:
-    """See `Describe`."""
+    """Give the shard's members and size, and how far its garbage is collected."""
     return Description(leader.replica.members, leader.replica.size_bytes, leader.replica.ledger.collected)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from shardforge.ids import NodeId, ShardId
+from shardforge.ids import NodeId
 
 SAMPLE: Final = 512
 
@@ -16,8 +16,7 @@ SAMPLE: Final = 512
 class RequestRate:
     """The requests of one tenure."""
 
-    def __init__(self, shard: ShardId) -> None:
-        self.shard = shard
+    def __init__(self) -> None:
         self.requests = 0
         self.callers: dict[NodeId, int] = {}
         """The number of requests from each other node."""

@@ -27,14 +27,14 @@ def stored_amount(engine: Engine, call: Measure, owns: Owns) -> Amount:
 
 
 async def read_portion(leader: Leader, call: ReadPortion) -> Portion:
-    """See `ReadPortion`."""
+    """Read the engine as it stands. The tenure is checked afterwards, as a split may have taken keys away."""
     pairs, more = await run_preemptible(mvcc.portion, leader.engine.scan(call.start, call.end), call.count_max)
     leader.check()
     return Portion(pairs, more)
 
 
 async def measure(leader: Leader, call: Measure) -> Measured:
-    """See `Measure`."""
+    """Estimate the rows and bytes of some spans from samples. It waits for no commit."""
     passes = leader.leaders.remote_filters(call.remote_filter) if call.remote_filter else None
     amount = await run_preemptible(
         stored_amount, leader.engine, call, None if passes is None else lambda key: passes(key, b"")

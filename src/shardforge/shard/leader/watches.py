@@ -69,7 +69,7 @@ class Watch:
         self._starts = [start for start, _ in call.spans]
 
     def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
-        """See `CommitListener`."""
+        """Keep a hint for each committed key of the spans. Too many hints end the watch."""
         mine = [(timestamp, key) for key in keys if self._is_mine(key)]
         if mine:
             self.hints += mine

@@ -69,7 +69,7 @@ class ControllerState:
 
 
 class Authority:
-    """One node's. Its calls raise MovedError unless the node leads the meta shard."""
+    """Gives timestamps and keeps the roster. It raises MovedError unless its node leads the meta shard."""
 
     def __init__(self, host: Host, clock: Clock) -> None:
         self.state: ControllerState | None = None
@@ -199,7 +199,7 @@ class Authority:
             self._extended.send()
 
     def allocate(self, call: Allocate) -> News | Coroutine[Any, Any, News]:
-        """See `Allocate`."""
+        """Give timestamps in place, or wait for the lease and for a durable window that covers them."""
         self.requests += 1
         return self._try_allocate(call) or self._allocate_later(call)
 
@@ -226,7 +226,7 @@ class Authority:
             await self._extended.wait(TICK_SECONDS / 10)
 
     async def reserve(self, call: Reserve) -> News:
-        """See `Reserve`."""
+        """Set a future timestamp aside for a load, if the oracle can spare one."""
         await self._allocate_later(Allocate(0, 1))  # the distance counts from the clock
         state = await self._leased()
         reserved = state.timestamps.reserve(call.distance_us)
@@ -235,7 +235,7 @@ class Authority:
     # ---- membership ------------------------------------------------------------------------------
 
     async def join(self, call: Join) -> News:
-        """See `Join`."""
+        """Replace a node's incarnation, and answer when the roster is replicated. An excluded node gets none."""
         state = await self._turn_to_enrol()
         roster = state.meta.ledger.roster
         if roster.incarnation_at(call.node) != call.former or call.node in self.excluded:
@@ -247,7 +247,7 @@ class Authority:
         return self._news(state, [incarnation])
 
     async def leave(self, call: Leave) -> News:
-        """See `Leave`."""
+        """Take a process off the roster. A late copy finds it gone, and changes nothing."""
         state = await self._turn_to_enrol()
         if call.incarnation in state.meta.ledger.roster.members:
             await self._enrol(state, [call.incarnation], {})
@@ -281,7 +281,7 @@ class Authority:
         self._roster_settled.send()
 
     async def renew(self, call: Renew) -> News:
-        """See `Renew`."""
+        """Renew a process's lease, unless it is overdue or excluded, and tell it the horizon."""
         state = await self._leased()
         members = state.meta.ledger.roster.members
         overdue = state.silences.get(call.incarnation, 0.0) >= DEAD_SECONDS

@@ -46,7 +46,7 @@ class _Request:
 
 
 class Oracle:
-    """One node's. What waits raises ConsensusError 57P03 when there is no controller for long."""
+    """A node's way to timestamps and the roster. Waiting raises 57P03 when there is no controller for long."""
 
     def __init__(self, authority: Authority, client: ShardClient, tasks: Tasks) -> None:
         self.last = Timestamp(0)
@@ -75,7 +75,7 @@ class Oracle:
 
     @property
     def full(self) -> str:
-        """See `Horizon`."""
+        """Which disks are so full that only deletes go on; empty if none is."""
         return self.horizon.full if self._authority.state is None else self._authority.full
 
     @property

@@ -197,7 +197,7 @@ class Timekeeper:
         return readings | {self._host.node: Reading(base_us, base_us, self._is_steady)}
 
     def _recorded_us(self, state: ControllerState) -> int:
-        """See `reference`. The window is ahead of the time at which it was recorded."""
+        """The base by which it would now be the last recorded time. The window is ahead of that time."""
         recorded_us = state.timeline.time_of(state.timestamps.window) - SLOWNESS * WINDOW_US
         return recorded_us - self._clock.monotonic_ns() // 1000
 

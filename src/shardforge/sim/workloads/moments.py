@@ -1,4 +1,4 @@
-"""Reads of the past, checked against the true time, and everything else that the cluster keeps for a time.
+"""Stale reads, checked against the true time, and everything else that the cluster keeps for a time.
 
 Each commit raises a counter and has a commit key. A replication slot keeps all versions. At the end neither a key nor
 the slot may have expired. Once the slot is dropped, old versions and keys must be collected when their time has come.

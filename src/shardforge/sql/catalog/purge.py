@@ -3,7 +3,7 @@
 DROP, TRUNCATE and rewrites leave a marker in the meta shard with their commit; rows are removed afterwards, a span that
 is the table's alone by one command a shard, others in batches, and the marker last, so that a crash in between only
 means that it is done again. Nobody can read these rows any more: their table's lock was held exclusively until the
-marker was committed. Readers of the past on other nodes are told where it begins (`Clear.horizon`).
+marker was committed. Stale readers on other nodes are told where it begins (`Clear.horizon`).
 What was dropped after a timestamp that a backup still reads at stays until the backup has it. The controller does
 this work. A DDL statement of any process places a marker before it fills a storage, which is spared while it runs.
 """
@@ -103,7 +103,7 @@ class Purger:
     async def purge(self, pause_seconds: float = 0.0) -> int:
         """Remove what markers name, and return how many keys went of spans that other tables share.
 
-        During the pause, what other nodes read of the past moves on, past the markers.
+        During the pause, the stale reads of other nodes move on, past the markers.
         """
         coordinator, peers = self._catalog.coordinator, self._catalog.peers
         markers, horizon = await _markers(coordinator)

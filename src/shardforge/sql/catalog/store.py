@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import META_SHARD, Timestamp
-from shardforge.rpc.peers import Peers
+from shardforge.rpc.peers import PeerGroup
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
@@ -109,7 +109,7 @@ class CatalogStore:
         """These get each entry once it is installed, whichever process has committed it."""
         self.statistics: dict[TablePlace, TableStatistics] = {}
         """The stored statistics, also of tables that have gone or have other rows by now."""
-        self._peers: Peers | None = None
+        self._peers: PeerGroup | None = None
         self._publisher: Publisher | None = None
         self._loaded = asyncio.Event()
         self._reading_log = asyncio.Lock()
@@ -127,7 +127,7 @@ class CatalogStore:
     ) -> CatalogStore:
         """The catalog of a running transactional store, loaded; the first one is written into an empty store."""
         catalog = cls(store.coordinator, virtual, default_sharding=default_sharding)
-        peers = catalog._peers = Peers(store.membership, store.services.clock, catalog.catch_up)
+        peers = catalog._peers = PeerGroup(store.membership, store.services.clock, catalog.catch_up)
         catalog._publisher = Publisher(catalog, peers)
         catalog.locks.everywhere = StrongLocks(catalog, peers)
         catalog.sequences.join(store, peers)
@@ -149,15 +149,15 @@ class CatalogStore:
         await self.peers.tasks.stop()
 
     @property
-    def peers(self) -> Peers:
+    def peers(self) -> PeerGroup:
         """The other processes."""
-        assert self._peers is not None, "a catalog of the past has no membership"
+        assert self._peers is not None, "a stale catalog has no membership"
         return self._peers
 
     @property
     def publisher(self) -> Publisher:
         """The way to commit definitions."""
-        assert self._publisher is not None, "a catalog of the past is not changed"
+        assert self._publisher is not None, "a stale catalog is not changed"
         return self._publisher
 
     async def _load(self) -> None:
@@ -188,7 +188,7 @@ class CatalogStore:
         self._tell(Revision(position, changes, dict(self.statistics), False, ()))
 
     async def _definition_times(self, descriptors: list[Described]) -> dict[int, int]:
-        """Readers of the past may begin before this membership: any change of a descriptor then counts."""
+        """Stale readers may begin before this membership: any change of a descriptor then counts."""
         tables = [(database, found.id) for _, database, found in descriptors if isinstance(found, Table)]
         times: dict[int, int] = {}
         for first in range(0, len(tables), _TIMES_A_TURN):

@@ -1,4 +1,4 @@
-"""REINDEX makes an index right that was wrong or not valid, beside readers of the past and, CONCURRENTLY, writers."""
+"""REINDEX makes an index right that was wrong or not valid, beside stale readers and, CONCURRENTLY, writers."""
 
 from __future__ import annotations
 

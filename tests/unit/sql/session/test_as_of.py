@@ -1,4 +1,4 @@
-"""Reading the past: `shardforge.as_of_system_time`."""
+"""Stale reads: `shardforge.as_of_system_time`."""
 
 from __future__ import annotations
 

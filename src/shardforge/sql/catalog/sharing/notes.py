@@ -17,7 +17,7 @@ import msgspec
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import TxnId
 from shardforge.rpc.calls import NOTHING, Method
-from shardforge.rpc.peers import CALL_SECONDS, Peers
+from shardforge.rpc.peers import CALL_SECONDS, PeerGroup
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, TableLocks, Ticket, Waiter, modes_of
 
 POLL_SECONDS: Final = 0.3
@@ -113,7 +113,7 @@ class _Sender:
 class Notes:
     """All notes of one process."""
 
-    def __init__(self, locks: TableLocks, peers: Peers, reach: Callable[[int], Awaitable[None]]) -> None:
+    def __init__(self, locks: TableLocks, peers: PeerGroup, reach: Callable[[int], Awaitable[None]]) -> None:
         """`reach` installs the catalog's log up to a position."""
         self._locks = locks
         self._peers = peers

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import declared_dead
 from shardforge.rpc.calls import NOTHING, Method
-from shardforge.rpc.peers import CALL_SECONDS, Peers
+from shardforge.rpc.peers import CALL_SECONDS, PeerGroup
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.sql.catalog.sharing import journal
 from shardforge.sql.catalog.sharing.journal import Revision
@@ -34,7 +34,7 @@ _APART_SECONDS: Final = 0.2
 class Publisher:
     """The revisions of one process."""
 
-    def __init__(self, catalog: CatalogStore, peers: Peers) -> None:
+    def __init__(self, catalog: CatalogStore, peers: PeerGroup) -> None:
         self._catalog = catalog
         self._peers = peers
         self._unannounced = 0
@@ -132,7 +132,7 @@ class Publisher:
 
 
 async def _outcome_of(task: asyncio.Task[None]) -> None:
-    """Wait for one of `Peers.tasks`, which goes on if the caller is cancelled. Raises: 57P01 if it was ended."""
+    """Wait for one of `PeerGroup.tasks`, which goes on if the caller is cancelled. Raises: 57P01 if it was ended."""
     await asyncio.wait({task})
     if task.cancelled():
         raise declared_dead()

@@ -21,7 +21,7 @@ import msgspec
 from shardforge.encoding.keys import KeyColumn, key_encoder
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.rpc.calls import Method, pack, unpack
-from shardforge.rpc.peers import CALL_SECONDS, Peers
+from shardforge.rpc.peers import CALL_SECONDS, PeerGroup
 from shardforge.shard.client import Shard
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
@@ -94,7 +94,7 @@ class SequenceStore:
         self._coordinator = coordinator
         self._locks = locks
         self._store: Store | None = None
-        self._peers: Peers | None = None
+        self._peers: PeerGroup | None = None
         self._term = 0
         """The controller's term in which `_reserves` were made."""
         self._reserves: dict[int, Reserve] = {}
@@ -103,7 +103,7 @@ class SequenceStore:
         self._spares: dict[Spares, None] = {}
         self._numbers = count(1)
 
-    def join(self, store: Store, peers: Peers) -> None:
+    def join(self, store: Store, peers: PeerGroup) -> None:
         """Take part in a membership. Without one, only stored positions can be read."""
         self._store, self._peers = store, peers
         peers.membership.calls.answer(SEQUENCE, self._on_request)
@@ -127,7 +127,7 @@ class SequenceStore:
 
     async def next(self, spares: Spares, statement_us: int, sequence: Sequence) -> int:
         """The next value for a session's statement. Raises: 2200H."""
-        assert self._peers is not None, "sessions that read the past allocate nothing"
+        assert self._peers is not None, "sessions of stale reads allocate nothing"
         spare, clock = spares.by_storage.get(sequence.storage_id), self._peers.clock
         if spare is not None and (
             spare.statement_us != statement_us or clock.monotonic_ns() - spare.allocated_ns > _SPARE_NS
@@ -168,7 +168,7 @@ class SequenceStore:
         sequence: Sequence,
     ) -> None:
         """Let the message of `lock` fetch the value that `next` will give. Requires: `allocates_at`."""
-        assert self._peers is not None, "sessions that read the past allocate nothing"
+        assert self._peers is not None, "sessions of stale reads allocate nothing"
         value = await lock(Serial(shard, pack((sequence, key))))
         if value is not None:
             self._keep(spares, _Spare(sequence, statement_us, self._peers.clock.monotonic_ns(), value, 1))
@@ -242,7 +242,7 @@ class SequenceStore:
         self._queues[storage].append((request, answer))
         return answer
 
-    async def _work_off(self, peers: Peers, storage: int) -> None:
+    async def _work_off(self, peers: PeerGroup, storage: int) -> None:
         queue = self._queues[storage]
         while queue:
             if queue[0][1].cancelled():

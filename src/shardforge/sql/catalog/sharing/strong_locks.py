@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import TxnId
-from shardforge.rpc.peers import Peers
+from shardforge.rpc.peers import PeerGroup
 from shardforge.sql.catalog.sharing.notes import (
     IN_FORCE,
     POLL_SECONDS,
@@ -51,7 +51,7 @@ class _Holding:
 class StrongLocks:
     """See `tablelocks.Everywhere`."""
 
-    def __init__(self, catalog: CatalogStore, peers: Peers) -> None:
+    def __init__(self, catalog: CatalogStore, peers: PeerGroup) -> None:
         self._catalog = catalog
         self._locks = catalog.locks
         self._peers = peers

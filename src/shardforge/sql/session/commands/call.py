@@ -39,7 +39,7 @@ def called_columns(session: SessionState, node: Node, variables: Variables | Non
 async def call(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """CALL."""
     if session.read_only and session.stale is not None:
-        raise unsupported("CALL on a node that reads the past")
+        raise unsupported("CALL in a session of stale reads")
     routines = session.routines
     procedure = routines.procedure(node["funccall"], prepared.parameter_types, prepared.text, prepared.variables)
     row = await routines.call_procedure(procedure, params, atomic=session.in_block or routines.running)

@@ -1,4 +1,4 @@
-"""Reading the past: what `shardforge.as_of_system_time` means.
+"""Stale reads: what `shardforge.as_of_system_time` means.
 
 The setting is "" (off), a negative interval ('-10s') or a timestamp. A transaction that begins while it is set is read
 only and sees the database as it was then, at one timestamp of the oracle. PostgreSQL's grammar has no place for

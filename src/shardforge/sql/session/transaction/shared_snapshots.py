@@ -53,7 +53,7 @@ def check_importing(session: Session) -> None:
         message = "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ"
         raise QueryError(message, "0A000")
     if session.stale is not None or session.settings.as_of:
-        raise unsupported("importing a snapshot into a transaction that reads the past")
+        raise unsupported("importing a snapshot into a transaction with stale reads")
 
 
 async def adopt(session: Session, identifier: str) -> None:
