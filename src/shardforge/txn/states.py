@@ -3,7 +3,7 @@
 OPEN --> COMMITTING --> PREWRITING --> FINISHING --> COMMITTED
   |           |                          ^   |
   |           +--------------------------+   v
-  +-----------------------------------> ENDED
+  +--------------------------------------> ENDED
 """
 
 from __future__ import annotations
