@@ -198,7 +198,8 @@ def test_a_change_runs_once_whatever_becomes_of_its_row(monkeypatch: pytest.Monk
         add_rows(*arguments, **options)
 
     async def test(node: Node) -> None:
-        session, update = session_of(node), "UPDATE t SET v = v + 1 WHERE id = 1 RETURNING v"
+        returned = "ROW(v)" if fails else "v"  # an integer cannot fail, so it is sent after the commit
+        session, update = session_of(node), f"UPDATE t SET v = v + 1 WHERE id = 1 RETURNING {returned}"
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
         await run(session, "INSERT INTO t VALUES (1, 0)")
         await run(session, update)
