@@ -12,8 +12,8 @@ from typing import Final
 TICK_NS: Final = 10_000_000
 STEP_NS: Final = 1_000_000
 GAP_NS_MAX: Final = 8_000_000
-FULL_SHARE: Final = 0.9
-FREE_SHARE: Final = 0.8
+FULL_SHARE: Final = 0.85
+FREE_SHARE: Final = 0.75
 VAIN_WAITS_MAX: Final = 4
 UNPACED_NS: Final = 100_000_000
 """If that many waits in a row gather the same number, each turn has all writers. Then there is no gap for so long."""

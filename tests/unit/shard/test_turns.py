@@ -50,11 +50,11 @@ def test_commands_whose_timestamps_have_come_need_no_further_turn() -> None:
 @pytest.mark.parametrize(
     ("gap", "ticks", "share", "company", "after"),
     [
-        (0, 1, 0.91, True, 1),
+        (0, 1, 0.86, True, 1),
         (3, 5, 1.0, True, 4),
         (8, 1, 1.0, True, 8),
-        (3, 1, 0.85, True, 3),
-        (3, 1, 0.79, True, 2),
+        (3, 1, 0.8, True, 3),
+        (3, 1, 0.74, True, 2),
         (3, 1, 1.0, False, 2),
         (8, 100, 0.1, True, 0),
     ],
