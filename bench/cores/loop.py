@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
@@ -22,6 +21,7 @@ from shardforge.scheduler.slices import Scheduler
 T = TypeVar("T")
 
 WAIT_SECONDS_MAX = 120
+EPOCH_US = 1_800_000_000_000_000
 _ORDER = count()
 
 
@@ -46,7 +46,6 @@ class World:
     def __init__(self, timing: Timing) -> None:
         self.timing = timing
         self.now = 1000.0
-        self.epoch_us = time.time_ns() // 1000
         self.cores: list[Core] = []
         self.listeners: dict[int, tuple[Core, Callable[[], asyncio.Protocol]]] = {}
         self.counts: Counter[str] = Counter()
@@ -264,7 +263,7 @@ class Core(asyncio.AbstractEventLoop):
         return int(self.now * 1e9)
 
     def wall_us(self) -> int:
-        return self.world.epoch_us + int(self.now * 1e6)
+        return EPOCH_US + int(self.now * 1e6)
 
     def busy_ns(self) -> tuple[int, int]:
         return int(self.busy * 1e9), 0
