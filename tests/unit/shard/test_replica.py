@@ -515,6 +515,16 @@ async def entries_of(store, turns_between: int, writes: int) -> int:
     return store.host.counters.entries - before
 
 
+class IdleClock:
+    """The real time on a core that is never full. So turns are not paced, although a test spins the loop."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(SystemClock(), name)
+
+    def busy_ns(self) -> tuple[int, int]:
+        return 0, 0
+
+
 def on_failing_logs(test) -> None:
     logs: dict[int, FailingLog] = {}
     stopped: list[int] = []
@@ -528,7 +538,7 @@ def on_failing_logs(test) -> None:
             initial_shards(2, ONE),
             files_of,
             Config(),
-            SystemClock(),
+            IdleClock(),
             Inline(),
             lambda replica, _: stopped.append(replica.id),
         )
