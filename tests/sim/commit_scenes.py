@@ -310,7 +310,7 @@ async def a_parent_gets_a_child_while_its_delete_has_no_lock(s: Stage) -> None:
 async def a_grant_comes_after_the_next_reclaim(s: Stage) -> None:
     row, held = s.cluster.ids_in(1)[-1], s.hold(TxnCall, answers=True)
     await s.other.run(f"DELETE FROM t WHERE id = {row}")
-    first = await s.start(held, f"INSERT INTO t VALUES ({row})")
+    first = await s.start(held, "BEGIN", f"INSERT INTO t VALUES ({row})", "COMMIT")
     await s.cluster.lead(1, 1)
     second = await s.other.outcome(f"INSERT INTO t VALUES ({row})")
     held.release()
