@@ -127,10 +127,10 @@ class Route:
     def signature(self) -> Signature | None:
         """None: the plan cannot travel. A process that is alone never asks."""
         if not self._is_signed:
-            self._signature, self._is_signed = self._signed(), True
+            self._signature, self._is_signed = self._make_signature(), True
         return self._signature
 
-    def _signed(self) -> Signature | None:
+    def _make_signature(self) -> Signature | None:
         plan, change = self._executable.plan, self._executable.one_row
         root = plan.root
         meaning: object = plan.query
