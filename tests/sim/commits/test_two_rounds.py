@@ -17,7 +17,7 @@ from shardforge.versions import OLDEST
 from tests.sim import commit_scenes as scenes
 from tests.sim.commit_scenes import CLIENT, SNAPSHOT, Stage, add, moment, read
 from tests.sim.mutation import mutated
-from tests.sim.scenes import Held, until
+from tests.sim.scenes import Held, SceneClient, until
 
 
 def lock(row: int) -> str:
@@ -70,6 +70,53 @@ async def the_cluster_still_has_the_previous_version(s: Stage) -> None:
     assert not commit.done(), "an old leader would refuse NOWAIT at once"
     finish.release()
     await s.expect(await commit == "ok", s.a, s.b)
+
+
+# ---- scans without a snapshot (R2) -------------------------------------------------------------------
+
+SCAN = "SELECT n FROM ranged WHERE id >= 1 ORDER BY id LIMIT 1"
+CHANGE = "UPDATE ranged SET n = 1 WHERE id = 1"
+
+
+async def _scanner(s: Stage, node: int) -> SceneClient:
+    """The table lies in shard 2."""
+    reader = await s.cluster.session(node)
+    await reader.run("CREATE TABLE ranged (id int PRIMARY KEY, n int) WITH (sharding = 'range')")
+    await reader.run("INSERT INTO ranged VALUES (1, 0)")
+    await reader.value(SCAN)
+    return reader
+
+
+async def _expect_scanned(s: Stage, commit: asyncio.Task[str], last: Held, reader: SceneClient, late: Held) -> None:
+    """The `last` prewrite brings the timestamp, of which the anchor's process hears only by `Decide`."""
+    await last.caught()
+    await moment()
+    s.cluster.hold(Renew, count=None)
+    last.release()
+    assert await commit == "ok"
+    found = asyncio.create_task(reader.value(SCAN))
+    await moment()
+    late.release()
+    assert await found == 1
+
+
+async def a_merge_brings_intents_to_the_anchor(s: Stage) -> None:
+    middle = await s.cluster.split(1)
+    await s.cluster.lead(1, 3)
+    await s.cluster.lead(middle, 2)
+    reader = await _scanner(s, 2)
+    commit = await s.start(s.hold(Decide), "BEGIN", add(s.a), add(s.a2), CHANGE, "COMMIT")
+    last = s.hold(Prewrite, when=lambda parcel: len(parcel.call.writes) == 1, to=3)
+    await s.cluster[1].begin(s.cluster[1].controller.merging.merge(middle))
+    await _expect_scanned(s, commit, last, reader, s.hold(Finish, count=None))
+
+
+async def a_commit_is_answered_before_a_majority_has_it(s: Stage) -> None:
+    reader = await _scanner(s, 3)
+    s.cluster[CLIENT].store.coordinator.asynchronous = True
+    last = s.hold(Prewrite, to=2)
+    commit = await s.start(last, "BEGIN", CHANGE, add(s.a), "COMMIT")
+    await _expect_scanned(s, commit, last, reader, s.cluster.hold(RAFT, sender=3, count=None))
 
 
 # ---- locks that outlive the answer -------------------------------------------------------------------
@@ -193,6 +240,14 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "the version is not asked": (
         the_cluster_still_has_the_previous_version,
         mutated(CommitProcess._prewrite, "client.host.gate.allows(ClusterVersion.V0_4)", "True"),
+    ),
+    "the anchor's intents take a timestamp that nobody there has heard of": (
+        a_merge_brings_intents_to_the_anchor,
+        mutated(commits.Decision.stamp, "= timestamps[first]", "= commit.timestamp = timestamps[first]"),
+    ),
+    "the anchor's process has not heard of the timestamp": (
+        a_commit_is_answered_before_a_majority_has_it,
+        mutated(commits.Decision.stamp, "self.leader.oracle.hear(self._timestamp)", "pass"),
     ),
     "NOWAIT never waits": (
         nowait_meets_a_lock_beside_an_intent,

@@ -208,7 +208,11 @@ class Decision(_CommitCall[Decided]):
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
         """Check the reads (rule R3), and order the entry."""
         commit, reads = self._standing_commit(), self._call.reads
-        commit.timestamp = self._timestamp = timestamps[first]
+        self._timestamp = timestamps[first]
+        # A scan without a snapshot passes a commit above the last timestamp that its process has heard of (rule R2).
+        if commit.phase is Phase.PREWRITTEN:  # intents keep their floor until `Finish`, as theirs may be reserved
+            self.leader.oracle.hear(self._timestamp)
+            commit.timestamp = self._timestamp
         if reads is None or try_check_reads(self.leader, commit.txn, reads, self._timestamp):
             self._order(commit)
         else:  # by then the later commits of this turn have their timestamps, and are no conflict
