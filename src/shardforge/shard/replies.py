@@ -56,6 +56,10 @@ class Later(Awaited, Generic[T]):
             if reply is not None:
                 tell(reply, outcome)
 
+    def break_off(self, error: DatabaseError) -> None:
+        """A step towards the outcome has failed; see `tell`."""
+        self.settle(error)
+
     def settle_by(self, task: asyncio.Task[T]) -> None:
         """Take the outcome of a task. The task's owner logs internal errors, and cancels it when the node stops."""
         self._worker = task
@@ -85,11 +89,17 @@ class Later(Awaited, Generic[T]):
 
 
 def tell(reply: Reply[T], outcome: T | DatabaseError) -> None:
-    """Run a reply. Its failure is only logged, because the others of its frame or entry wait behind it."""
+    """Run a reply. Its failure is not raised, because the others of its frame or entry wait behind it.
+
+    If the reply is a method of an object with `break_off`, that gets the failure, and answers whoever waits for it.
+    """
     try:
         reply(outcome)
     except Exception:
         log.exception("a reply has ended on an internal error")
+        break_off = getattr(getattr(reply, "__self__", None), "break_off", None)
+        if break_off is not None and break_off != reply:
+            tell(break_off, internal_error())
 
 
 def internal_error() -> DatabaseError:

@@ -39,6 +39,7 @@ from shardforge.shard.leader.messages import (
     ReadKeys,
 )
 from shardforge.shard.leader.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
+from shardforge.shard.replies import tell
 from shardforge.shard.weights import fits_one_command
 from shardforge.txn.attempt import Attempt, is_large
 from shardforge.txn.bulk.loaded import announce_loaded, stage
@@ -68,15 +69,15 @@ def unknown_outcome() -> TransactionError:
     )
 
 
-async def insist(client: ShardClient, key: bytes, call: Call[A], tell: Callable[[DatabaseError], None]) -> A:
-    """Ask a key's leader for an outcome. Without a leader `tell` gets 40003 and the question stays. Raises 40003."""
+async def insist(client: ShardClient, key: bytes, call: Call[A], warn: Callable[[DatabaseError], None]) -> A:
+    """Ask a key's leader for an outcome. Without a leader `warn` gets 40003 and the question stays. Raises 40003."""
     while True:
         try:
             return await client.ask_at(key, call)
         except DatabaseError as error:
             if error.sqlstate != "57P03":
                 raise unknown_outcome() from error
-        tell(unknown_outcome())
+        warn(unknown_outcome())
         await asyncio.sleep(AGAIN_SECONDS)
 
 
@@ -112,6 +113,9 @@ class CommitProcess:
 
     def begin(self) -> None:
         """Make the first attempt."""
+        tell(self._begin, None)
+
+    def _begin(self, _nothing: object) -> None:
         reads = self._transaction.reads
         if self._needs_streaming() or (reads is not None and max(len(reads.keys), len(reads.spans)) > ROWS):
             self._in_task(self._begin_slowly())
@@ -135,14 +139,21 @@ class CommitProcess:
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         error = unknown_outcome() if task.cancelled() else task.exception()
-        if error is None:
-            return
-        if self._transaction.state in (TxnState.COMMITTING, TxnState.PREWRITING):
-            if isinstance(error, DatabaseError) and error.sqlstate != "40003":
-                self._refuse(error)
-                return
-            self._coordinator.forget(self._transaction)  # the leaders end what it has left
-        self._answer(unknown_outcome())
+        if isinstance(error, DatabaseError) and error.sqlstate != "40003" and self._is_live():
+            tell(self._refuse, error)
+        elif error is not None:
+            self.break_off(error)
+
+    def _is_live(self) -> bool:
+        return self._transaction.state in (TxnState.COMMITTING, TxnState.PREWRITING)
+
+    def break_off(self, _cause: object) -> None:
+        """A step has failed, and none follows. The leaders end what the transaction has left, as its record says."""
+        try:
+            if self._is_live():
+                self._coordinator.forget(self._transaction)
+        finally:
+            self._answer(None if self._transaction.committed else unknown_outcome())
 
     # ---- an attempt, up to its decision ----------------------------------------------------------
 

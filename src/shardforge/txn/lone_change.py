@@ -39,7 +39,7 @@ class LoneChange:
 
     def _answered(self, answer: ChangeAnswer | DatabaseError) -> None:
         if isinstance(answer, DatabaseError):
-            self._coordinator.tasks.spawn(self._inquire()).add_done_callback(self._give_up)
+            self._coordinator.tasks.spawn(self._inquire()).add_done_callback(self.break_off)
             if not self._shard.retired and answer.sqlstate == "57P03":  # the client has waited long enough
                 self._tell(unknown_outcome())
             return
@@ -49,7 +49,8 @@ class LoneChange:
     async def _inquire(self) -> None:
         self._decided(await insist(self._coordinator.client, self._key, FindReceipt(self._txn), self._tell))
 
-    def _give_up(self, _task: object) -> None:
+    def break_off(self, _cause: object) -> None:
+        """No step follows, so a client without an answer gets 40003."""
         self._coordinator.lone.discard(self._txn)
         self._tell(unknown_outcome())
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.replies import internal_error
+from shardforge.shard.replies import internal_error, tell
 from shardforge.shard.turns import Turns
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class Allocation:
         self._turns.reopen()
         for writer, first in prewritten:
             if isinstance(timestamps, DatabaseError):
-                writer.fail(timestamps)
+                tell(writer.fail, timestamps)
                 continue
             try:
                 writer.stamp(timestamps, first)
@@ -83,7 +83,7 @@ class Allocation:
 
 def _fail(writer: Writer, error: Exception) -> None:
     if isinstance(error, DatabaseError):
-        writer.fail(error)
+        tell(writer.fail, error)
     else:
         log.error("a commit has ended on an internal error", exc_info=error)
-        writer.fail(internal_error())
+        tell(writer.fail, internal_error())

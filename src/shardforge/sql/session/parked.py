@@ -86,6 +86,11 @@ class Parked(ABC):
         if waiter is not None:
             waiter()
 
+    def break_off(self, failure: Exception) -> None:
+        """Its reply has ended on an internal error; see `replies.tell`."""
+        if not self._is_answered:
+            self.wake(failure)
+
     async def answered(self) -> None:
         """Return when the call has ended, or raise its failure."""
         if not self._is_answered:
