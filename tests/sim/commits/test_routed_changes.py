@@ -91,6 +91,22 @@ async def an_earlier_statement_fails_at_the_sync(s: Stage) -> None:
     await s.expect(0, s.a)
 
 
+async def a_function_in_a_check_writes_a_row_that_fails_at_the_commit(s: Stage) -> None:
+    there = await s.cluster.session(2)
+    await there.run(
+        "CREATE TABLE log (n int REFERENCES t DEFERRABLE INITIALLY DEFERRED)",
+        "CREATE FUNCTION logged(n int) RETURNS bool LANGUAGE sql AS 'INSERT INTO log VALUES (n) RETURNING true'",
+        "ALTER TABLE t ADD CHECK (n = 0 OR logged(n))",
+        "CREATE DOMAIN watched AS int CHECK (logged(VALUE))",
+        "CREATE TABLE u (id int PRIMARY KEY, n watched)",
+    )
+    for sql in (add(s.a, 1000), "INSERT INTO t VALUES (1000, -1)", "INSERT INTO u VALUES (1, -1)"):
+        with pytest.raises(DatabaseError, match="log_n_fkey"):
+            await s.cluster[2].begin(s.cluster.direct(2).execute(sql))
+        assert await there.outcome(sql) == "23503"
+        assert await there.rows("SELECT n FROM t UNION SELECT n FROM u") == [(0,)]
+
+
 async def the_session_only_reads(s: Stage) -> None:
     await teach(s.client, add(s.a, 0))
     assert await s.client.outcome("SET default_transaction_read_only = on", add(s.a)) == "25006"
@@ -227,6 +243,7 @@ async def either_side_starts_again(s: Stage) -> None:
 MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (a_later_statement_fails_before_the_sync, Extended.try_run, "if sync_follows:", "if True:"),
     (an_earlier_statement_fails_at_the_sync, Session._is_alone, "return False", "return self.status == 'I'"),
+    (a_function_in_a_check_writes_a_row_that_fails_at_the_commit, Session._is_alone, "change.is_self_contained", "1"),
     (the_session_only_reads, Session._is_alone, " and not self.read_only", ""),
     (the_client_cannot_read_the_returned_row, RoutedChange._can_send_row, " == UTF8", ""),
     (a_key_is_inserted_twice, onerow.add_row, "raise DeclinedError", "pass"),

@@ -28,7 +28,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.fastpath.at_once import AtOnce
-from shardforge.sql.execute.fastpath.onerow import ChangeByKey
+from shardforge.sql.execute.fastpath.onerow import ChangeByKey, OneRow
 from shardforge.sql.execute.fastpath.parameters import MissingRow
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
@@ -379,15 +379,15 @@ class Session(SessionState):
     def try_run_last(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | Parked | None:
         """As `try_run`, where nothing that can fail comes before `finish_implicit`. So it may commit by itself."""
         one_row = None if prepared.executable is None else prepared.executable.one_row
-        if one_row is not None and self._is_alone() and not self.instance.catalog.is_marked():
+        if one_row is not None and self._is_alone(one_row) and not self.instance.catalog.is_marked():
             routed = RoutedChange(self, prepared, one_row, params)
             if self._try_lock_tables(prepared) and routed.find_leader():
                 return routed
         return self.try_run(prepared, params)
 
-    def _is_alone(self) -> bool:
+    def _is_alone(self, change: OneRow) -> bool:
         """Whether a change would be all that its transaction does, at READ COMMITTED."""
-        if self.status != "I" or not self.settled:
+        if self.status != "I" or not self.settled or not change.is_self_contained:
             return False
         return self.settings.sees_newest and not self.read_only and self.commits_plainly
 

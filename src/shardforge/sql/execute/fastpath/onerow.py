@@ -28,7 +28,9 @@ from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
 from shardforge.sql.execute.generated.source import Generated
 from shardforge.sql.execute.row_reader import RowReader
+from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.execute.usage import Counts, Usage
+from shardforge.sql.plan.table_changes import TableChange
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 
 if TYPE_CHECKING:
@@ -54,12 +56,14 @@ class NewRow:
 class OneRow(ABC):
     """A change of one row."""
 
-    __slots__ = ("_indexes", "_published")
+    __slots__ = ("_indexes", "_published", "is_self_contained")
 
     def __init__(self, target: Target, indexes: Sequence[IndexWriter]) -> None:
         """`indexes`: those whose entries may change."""
         self._indexes = list(indexes)
         self._published = target.journal is not None
+        self.is_self_contained = not may_wait(_rules_of(target.change))
+        """Whether a leader may commit it. A function in a CHECK or an index may write or lock other rows."""
 
     @abstractmethod
     def try_change(self, context: ExecContext, params: Sequence[Any]) -> list[Row] | MissingRow | None:
@@ -90,6 +94,12 @@ class OneRow(ABC):
                     return None
                 writes.append((after.key, key))
         return writes
+
+
+def _rules_of(change: TableChange) -> list[object]:
+    """The expressions that a table evaluates for its rows."""
+    indexed: list[object] = [*change.index_expressions.values(), *change.index_predicates.values()]
+    return [change.checks, change.generated, change.domains, *indexed, *[member.key for member in change.within]]
 
 
 def _locks(transaction: Transaction | Draft, key: bytes) -> bool:
