@@ -188,6 +188,8 @@ class ChangeByKey(OneRow):
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"
         if value is None:
+            if not context.coordinator.serves():
+                return None  # DDL that this process has missed may have moved the row (rule R8)
             self.count(context.usage, False, False)
             return []
         returned = self._change(transaction, key, value, ctx)
