@@ -53,6 +53,8 @@ def options() -> argparse.Namespace:
         parser.error("--rounds, --clients and --length must be positive")
     if args.baseline and (args.fixed_prices or args.callgrind):
         parser.error("a baseline compares real processor time, so it excludes --fixed-prices and --callgrind")
+    if args.callgrind and ("," in args.clusters or len({LOADS[load].schema for load in args.loads.split(",")}) > 1):
+        parser.error("--callgrind takes one cluster, and loads that share their tables")
     return args
 
 
@@ -89,7 +91,9 @@ def report(cluster: Cluster, shape: str, loads: Sequence[str], args: argparse.Na
                 if rate is not None:
                     metrics |= {"baseline_a_second": rate, "capacity": round(metrics["a_second"] / rate, 2)}
                 rounds.append(metrics)
-            line = {"cluster": shape, "load": load} | medians(rounds) | measurement.in_sequence()
+            line = {"cluster": shape, "load": load} | medians(rounds)
+            if not args.callgrind:  # there it would take longer than the rounds
+                line |= measurement.in_sequence()
             print(json.dumps(line), flush=True)
 
 
@@ -109,6 +113,10 @@ def main() -> None:
     """Measure each cluster in a process of its own."""
     args = options()
     loads = args.loads.split(",")
+    if args.callgrind:  # callgrind_control cannot reach a forked process
+        with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+            measure(args.clusters, loads, Path(folder), args)
+        os._exit(0)  # the nodes are never stopped
     for shape in args.clusters.split(","):
         for schema in dict.fromkeys(LOADS[load].schema for load in loads):
             with tempfile.TemporaryDirectory() as folder:
