@@ -182,6 +182,17 @@ class Authority:
             self._prepare(state, time_us)
         return state.timestamps.try_next(time_us)
 
+    def try_several(self, count: int) -> list[Timestamp] | None:
+        """As `try_next`, for so many timestamps. One look at the lease and the clocks serves them all."""
+        state = self.state
+        found: list[Timestamp] = []
+        while len(found) < count:
+            allocated = state.timestamps.try_next(0) if found and state is not None else self.try_next()
+            if allocated is None:
+                return None
+            found.append(allocated)
+        return found
+
     def _prepare(self, state: ControllerState, time_us: int) -> None:
         """Propose a window. A new segment comes behind it, so that no later controller begins one at the same place."""
         if state.extending:
@@ -209,13 +220,8 @@ class Authority:
             return None
         if call.after:
             state.timestamps.reach(call.after, state.time.steady_us())
-        numbers: list[int] = []
-        for _ in range(call.count):
-            allocated = self.try_next()
-            if allocated is None:
-                return None
-            numbers.append(allocated)
-        return self._news(state, numbers, call)
+        numbers = self.try_several(call.count)
+        return None if numbers is None else self._news(state, numbers, call)
 
     async def _allocate_later(self, call: Allocate) -> News:
         while True:

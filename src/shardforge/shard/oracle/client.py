@@ -163,12 +163,11 @@ class Oracle:
 
     def allocate(self, count: int, reply: Reply[Sequence[Timestamp]]) -> None:
         """Give `reply` one or more rising timestamps above all given before. The roster is then as new as they are."""
-        found: list[Timestamp] = []
-        while (timestamp := self.try_next()) is not None:
-            found.append(timestamp)
-            if len(found) >= count:
-                reply(found)
-                return
+        found = self._authority.try_several(count)
+        if found is not None:
+            self.last = found[-1]
+            reply(found)
+            return
         if self._next is None:
             self._next = _Request()
             self._client.host.peers.stir()
