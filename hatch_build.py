@@ -57,7 +57,7 @@ COMPILED: Final = {
     "sql.execute.operators": "aggregation apply basic distinct index_join joins scans sorting",
     "sql.execute.expressions": "common_forms",
     "sql.execute.spilling": "merge_sort",
-    "sql.execute.constraints": "basic",
+    "sql.execute.constraints": "basic deferral",
     "sql.execute.dml": "encoded rowwriter triggers",
     "sql.execute.fastpath": "at_once onerow parameters",
     "sql.functions": "context",
@@ -81,7 +81,7 @@ COMPILED: Final = {
     "telemetry": "counters statement_tallies",
     "txn": (
         "attempt commit conditional_locks coordinator lone_change membership newest point_reads read_views reader "
-        "row_locks rows scan snapshots spans states transaction writes"
+        "records row_locks rows scan snapshots spans states transaction writes"
     ),
     "txn.stale": "reader store",
 }

@@ -72,7 +72,8 @@ class KeyTable(Generic[V]):
 
     def get(self, key: bytes) -> V | None:
         """The key's value; None if it has none."""
-        return self._home(key).get(key)
+        home = self._home(key)
+        return home.get(key) if len(home) else None
 
     def has_any(self, keys: Collection[bytes]) -> bool:
         """Whether one of the keys is here."""

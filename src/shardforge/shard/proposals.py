@@ -67,7 +67,7 @@ class Proposals:
         size = 0
         for count, proposal in enumerate(queued):
             more = weight(proposal.command)
-            alone = isinstance(proposal.command, Split) or isinstance(queued[0].command, Split)
+            alone = type(proposal.command) is Split or type(queued[0].command) is Split
             if (size + more > ENTRY_BYTES_MAX or alone) and count:
                 return queued[:count], size
             size += more

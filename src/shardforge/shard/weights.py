@@ -5,6 +5,7 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from shardforge.shard.command import (
     Absorb,
@@ -27,8 +28,9 @@ from shardforge.shard.command import (
 COMMAND_BYTES_MAX = 1 << 18
 """A transaction's writes in one shard are cut into commands of about this size, so that applying one does
 not hold up the event loop, nor fill the log with one entry."""
-_WRITE_OVERHEAD = 64
-_WHOLE_COMMANDS = 4
+_WRITE_OVERHEAD: Final = 64
+_WHOLE_COMMANDS: Final = 4
+_ORDINARY: Final = frozenset({Commit, CommitEach, Prepare, CommitRecord, Resolve, Forget, Collect})
 
 
 def fits_one_command(writes: Sequence[KeyValue]) -> bool:
@@ -71,8 +73,12 @@ def chunks(writes: Sequence[KeyValue]) -> list[Sequence[KeyValue]]:
 
 def weight(command: Command) -> int:
     """About how many bytes of an entry the command takes."""
-    if isinstance(command, Commit | Prepare | CommitRecord):
+    # An isinstance that fails is slow for these classes, so the frequent ones are told by their type.
+    if type(command) is Commit or type(command) is Prepare or type(command) is CommitRecord:
         return size_of(command.writes)
+    if type(command) is Resolve or type(command) is Link:
+        # Applying reads each key's intent, where it is not in memory, removes it, and writes a version.
+        return len(command.keys) * 4 * _WRITE_OVERHEAD
     if isinstance(command, CommitEach):
         return size_of(command.writes) + len(command.receipt[1])
     if isinstance(command, Run):
@@ -83,9 +89,6 @@ def weight(command: Command) -> int:
         return weight(command.command)
     if isinstance(command, Piece | Fragment):
         return len(command.data) + _WRITE_OVERHEAD
-    if isinstance(command, Resolve | Link):
-        # Applying reads each key's intent, where it is not in memory, removes it, and writes a version.
-        return len(command.keys) * 4 * _WRITE_OVERHEAD
     return _WRITE_OVERHEAD
 
 
@@ -107,13 +110,7 @@ def assembles(commands: Sequence[Command]) -> bool:
 
 def are_ordinary(commands: Sequence[Command]) -> bool:
     """Whether the commands only write pairs, and see what earlier ones of the same batch have written."""
-    for one in commands:
-        if isinstance(one, Run):
-            if not are_ordinary(one.commands):
-                return False
-        elif not isinstance(one, (Commit, CommitEach, Prepare, CommitRecord, Resolve, Forget, Collect)):
-            return False
-    return True
+    return all(type(one) in _ORDINARY or (isinstance(one, Run) and are_ordinary(one.commands)) for one in commands)
 
 
 def largest_value(writes: Sequence[KeyValue]) -> int:

@@ -36,7 +36,8 @@ class SpentRecords:
     def add(self, txn: TxnId, anchor: bytes, shards: Iterable[Shard]) -> None:
         """A transaction has a record, and has had intents in these shards."""
         self._anchors[txn] = anchor
-        self._shards.update(dict.fromkeys(shards))
+        for shard in shards:
+            self._shards[shard] = None
         if not len(self._anchors) % RECORDS_MAX:
             self._due.send()
 

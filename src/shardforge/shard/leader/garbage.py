@@ -18,7 +18,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import StorageError
@@ -57,13 +57,16 @@ SWEEP_HURRY_SECONDS = 6.0
 logger = logging.getLogger("shardforge.garbage")
 
 
-class Superseded(NamedTuple):
-    since: Timestamp
-    key: bytes
-    version: Timestamp | None
-    """The version that is garbage; None: look at the key."""
-    stone: bool = False
-    """Whether it has been put off once."""
+class Superseded:
+    __slots__ = ("key", "since", "stone", "version")
+
+    def __init__(self, since: Timestamp, key: bytes, version: Timestamp | None) -> None:
+        self.since = since
+        self.key = key
+        self.version = version
+        """The version that is garbage; None: look at the key."""
+        self.stone = False
+        """Whether it has been put off once."""
 
 
 def note_superseded(
@@ -152,7 +155,8 @@ class GarbageCollector:
         """Whether the entry is to be a stone, which it is from now on."""
         if entry.stone or not is_stone(entry.key, entry.since) or self._lacks_space():
             return False
-        self._stones.append((Timestamp(self._oracle.last + STONES_US), entry._replace(stone=True)))
+        entry.stone = True
+        self._stones.append((Timestamp(self._oracle.last + STONES_US), entry))
         return True
 
     def _lift_stones(self) -> None:

@@ -144,7 +144,7 @@ class Leaders:
             answer = self._try_answer(leader, call)
         except DatabaseError as error:
             return error
-        if isinstance(answer, (Answer, Later)):
+        if isinstance(answer, Later) or isinstance(answer, Answer):  # noqa: SIM101 - the first check is native
             return answer
         later: Later[A] = Later()
         self.resume(leader, call, later, answer)
