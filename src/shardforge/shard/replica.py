@@ -528,7 +528,10 @@ class Replica(GroupMember):
     def fail(self, error: Exception) -> None:
         """Stop after an error: nothing is served, answered or sent any more; the node is told."""
         if self.failure is None and isinstance(error, DatabaseError | OSError):
-            self.resign()
+            try:
+                self.resign()
+            except Exception:  # it may read the log; a pump that went on would take the failed step for done
+                _log.warning("shard %d: it could not hand over before it stopped", self.id, exc_info=True)
         self._stop(error)
         self._wake_pump()
         self._with.on_failure(self, error)

@@ -593,6 +593,16 @@ async def test_after_a_failed_sync_the_shard_stops_and_the_outcome_is_unknown(st
     assert stopped == [1], "nothing is retried"
 
 
+@pytest.mark.interpreted
+@given_by(on_failing_logs)
+async def test_a_failed_sync_stops_a_leader_that_cannot_even_resign(store, logs, stopped):
+    logs[1].fails = True
+    unreadable = patch.object(type(store.host.meta), "resign", side_effect=DamageError("the log cannot be read"))
+    with unreadable, pytest.raises(TransactionError) as caught:
+        await write(store, {A: b"2"})
+    assert (caught.value.sqlstate, stopped) == ("40003", [1])
+
+
 @given_by(on_failing_logs)
 async def test_a_shard_that_cannot_prepare_aborts_the_transaction(store, logs, stopped):
     logs[2].fails = True
