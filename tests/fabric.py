@@ -66,6 +66,10 @@ class LocalNetwork:
         if to is not None:
             to._take(self._node, frame)
 
+    def send_back(self, node: NodeId, frame: bytes) -> None:
+        """Send it as any other frame."""
+        self.send(node, frame)
+
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
         """Let the node's handler answer."""
         asking = asyncio.ensure_future(self._ask(node, method, body, seconds))

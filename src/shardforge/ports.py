@@ -108,6 +108,10 @@ class Network(Protocol):
         """Send one frame now; it may be lost, also without a word. What arrives from one node keeps its order."""
         ...
 
+    def send_back(self, node: NodeId, frame: bytes) -> None:
+        """As `send`, for a frame that only answers the node's frames. It keeps no order, and 0.3.0 cannot take it."""
+        ...
+
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> Future[bytes]:
         """The answer of the node's handler for `method`. Calls may overtake each other.
 

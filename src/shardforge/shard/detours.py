@@ -78,6 +78,10 @@ class Detours:
         else:
             self._network.send(node, frame)
 
+    def send_back(self, node: NodeId, frame: bytes) -> None:
+        """Send a frame of answers. Their calls have come by the direct link, which may be cut by now."""
+        (self.send if node in self.ways else self._network.send_back)(node, frame)
+
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
         """Call a node, and return its handler's answer or a DatabaseError."""
         way = self.ways.get(node)

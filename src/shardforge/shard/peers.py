@@ -126,7 +126,8 @@ class Peers:
         for node, unsent in frames.items():
             if unsent.calls or unsent.answers:
                 self._number += 1
-                self._network.send(NodeId(node), encode(Frame(self._number, unsent.raft, unsent.calls, unsent.answers)))
+                send = self._network.send if unsent.raft or unsent.calls else self._network.send_back
+                send(NodeId(node), encode(Frame(self._number, unsent.raft, unsent.calls, unsent.answers)))
             elif unsent.raft:
                 self._network.send(NodeId(node), encode(unsent.raft))
 
@@ -142,7 +143,14 @@ class Peers:
         if frame.answers:
             self.on_answers(frame.answers)
         if frame.calls and self._is_new(frame.number << 16 | sender):
-            self.on_calls(sender, frame.calls)
+            lone = len(frame.calls) == 1 and not (self._due or self._shared or frame.raft or frame.answers)
+            self._due = self._due or lone  # its answer leaves from here, which saves an iteration of the event loop
+            try:
+                self.on_calls(sender, frame.calls)
+            finally:
+                if lone:
+                    self._stirred = False
+                    self._flush()
 
     def _is_new(self, name: int) -> bool:
         """A leader is prepared only for copies of calls that their caller has made (rule R5)."""

@@ -261,6 +261,10 @@ class SimNetwork:
 
     # ---- calls -----------------------------------------------------------------------------------
 
+    def send_back(self, node: NodeId, frame: bytes) -> None:
+        """Send it as any other frame."""
+        self.send(node, frame)
+
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
         """Ask another node; what it answers, or a DatabaseError."""
         if self._closed or node not in self._known:

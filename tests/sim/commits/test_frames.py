@@ -130,6 +130,19 @@ async def calls_keep_coming(s: Stage) -> None:
     assert (send.call_count, now()) == (1, began)
 
 
+async def a_lone_call_is_answered_as_it_is_read(s: Stage) -> None:
+    s.cluster.world.delay = lambda: 0.0
+    await handle(s).ask(Describe())
+    await handle(s).ask(Describe())
+    held, network = s.hold(Describe), s.cluster.world.networks[LEADER]
+    describe(s)
+    for _ in range(10):  # no time passes, so no heartbeat comes between
+        await asyncio.sleep(0)
+    with patch.object(network, "send_back", wraps=network.send_back) as send_back:
+        held.parcels[0].deliver()
+    assert send_back.call_count == 1
+
+
 MUTANTS = {
     "copies of frames count": (a_frame_with_a_commit_comes_twice, Peers._is_new, "return False", "pass"),
     "any copy's answer counts": (
@@ -143,6 +156,7 @@ MUTANTS = {
     "frames of any size": (a_large_row_is_written_and_read, Peers._takes, "> ROOM_BYTES", "< 0"),
     "large answers are not kept": (a_large_row_is_written_and_read, Inbox.try_answer, ", answer)", ", answer) or 1"),
     "in place past intents": (a_small_page_meets_an_intent, reads._small_page, "raise DeclinedError", "pass"),
+    "lone answers wait": (a_lone_call_is_answered_as_it_is_read, Peers._on_frame, "calls) == 1", "calls) == 0"),
     "frames never wait": (calls_keep_coming, Peers._flush, "if self._stirred", "if False"),
 }
 

@@ -137,6 +137,13 @@ class Incoming(asyncio.Protocol):
 
     # ---- answers ---------------------------------------------------------------------------------
 
+    def try_send(self, frame: bytes) -> bool:
+        """Write a small frame at once, unless it would have to wait behind long answers."""
+        if not self._writable or self.transport.is_closing():
+            return False
+        self.transport.write(frames.frame(frames.FRAME, frame))
+        return True
+
     def _answer(self, call_id: int, method: bytes, body: bytes) -> None:
         try:
             if self._unsent_bytes > UNREAD_BYTES_MAX:

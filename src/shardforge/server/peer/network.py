@@ -1,7 +1,7 @@
 """`ports.Network` over TCP.
 
-Each node dials each other it has something to say to, so between two nodes there are up to two connections, and what
-arrives from a node comes on the one it dialled. A node says in its first frame who it is; whoever belongs to another
+Each node dials each other it has something to say to, so between two nodes there are up to two connections, and only
+answers come on the one that we have dialled. A node says in its first frame who it is; whoever belongs to another
 cluster, or speaks no version of the protocol in common, is told so and sent away. Both sides prove that they are
 members, with their certificates or with the cluster key. Only TLS protects what they say after that.
 
@@ -76,7 +76,7 @@ class PeerNetwork:
         self._queue_bytes_max = queue_bytes_max
         self._peers: dict[NodeId, Peer] = {}
         self._unknown_dropped = 0
-        self._gone_sent = 0
+        self._other_sent = 0
         self._gone_reconnects = 0
         self._incoming: dict[NodeId, Incoming] = {}
         self._strangers: set[Incoming] = set()
@@ -106,13 +106,14 @@ class PeerNetwork:
         elif node != self.node and not self._closed:
             self._peers[node] = Peer(node, address, self._dial, self._random, self._queue_bytes_max)
             self._peers[node].on_broken = lambda: self._break(node)
+            self._peers[node].on_frame = self._take_returned
 
     def forget(self, node: NodeId) -> None:
         """Close what is open to a node that left."""
         peer = self._peers.pop(node, None)
         if peer is not None:
             self._unknown_dropped += peer.frames_dropped
-            self._gone_sent += peer.frames_sent
+            self._other_sent += peer.frames_sent
             self._gone_reconnects += max(0, peer.links - 1)
             peer.close()
         link = self._incoming.pop(node, None)
@@ -126,6 +127,14 @@ class PeerNetwork:
             peer.send(frame)
         else:
             self._unknown_dropped += 1
+
+    def send_back(self, node: NodeId, frame: bytes) -> None:
+        """Send a frame on the node's own connection, so that TCP's acknowledgements need no packets of their own."""
+        link = self._incoming.get(node)
+        if link is not None and link.try_send(frame):
+            self._other_sent += 1
+        else:
+            self.send(node, frame)
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
         """Call a node, and return its handler's answer or a DatabaseError."""
@@ -227,7 +236,7 @@ class PeerNetwork:
     @property
     def frames_sent(self) -> int:
         """Frames handed to connections."""
-        return self._gone_sent + sum(peer.frames_sent for peer in self._peers.values())
+        return self._other_sent + sum(peer.frames_sent for peer in self._peers.values())
 
     @property
     def reconnects(self) -> int:
@@ -357,6 +366,10 @@ class PeerNetwork:
         self.frames_received += 1
         if self._take is not None:
             self._take(node, frame)
+
+    def _take_returned(self, node: NodeId, frame: bytes) -> None:
+        if node in self._incoming:  # else it may lack the key, and the calls that it answers are repeated anyway
+            self.take_frame(node, frame)
 
     def _link_lost(self, link: Incoming) -> None:
         """A connection has ended."""

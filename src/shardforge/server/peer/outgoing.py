@@ -68,6 +68,9 @@ class _Link(asyncio.Protocol):
 
     def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
         """`large_body` is not in the payload."""
+        if kind == frames.FRAME:
+            self._peer.on_frame(self._peer.node, large_body or payload)
+            return
         if kind not in (frames.ANSWER, frames.ERROR):
             raise frames.malformed(f"a frame of kind {kind} in answer to calls")
         call_id, body = frames.read_answer(payload)
@@ -110,6 +113,7 @@ class Peer:
         self.failure: DatabaseError | None = None
         """Why the last attempt to reach it failed; None while it is not known to be out of reach."""
         self.on_broken: Callable[[], None] = lambda: None
+        self.on_frame: Callable[[NodeId, bytes], None] = lambda _node, _frame: None
         self._dial = dial
         self._random = rng
         self._queue_bytes_max = queue_bytes_max

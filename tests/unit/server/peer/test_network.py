@@ -65,6 +65,18 @@ async def test_a_link_is_clear_with_both_connections_and_both_ends_hear_of_a_bre
         assert not two.network.is_clear(ONE)
 
 
+async def test_a_frame_goes_back_on_the_connection_of_its_receiver_if_there_is_one(loop: str) -> None:
+    async with members(1, 2) as [one, two]:
+        two.network.send_back(ONE, b"on its own")
+        assert await one.frames.get() == (2, b"on its own")
+        one.network.send(TWO, b"call")
+        await two.frames.get()
+        one.network._incoming[TWO].transport.pause_reading()
+        two.network.send_back(ONE, b"answer")
+        assert await one.frames.get() == (2, b"answer")
+        assert two.network.frames_sent == one.network.frames_received == 2
+
+
 async def test_calls_are_answered_with_bodies_or_errors(loop: str) -> None:
     async def refuse(node: NodeId, body: bytes) -> bytes:
         raise QueryError("no", "22012", detail="d", hint="h")
