@@ -531,7 +531,7 @@ class Replica(GroupMember):
             try:
                 self.resign()
             except Exception:  # it may read the log; a pump that went on would take the failed step for done
-                _log.warning("shard %d: it could not hand over before it stopped", self.id, exc_info=True)
+                _log.exception("shard %d: it could not hand over before it stopped", self.id)
         self._stop(error)
         self._wake_pump()
         self._with.on_failure(self, error)
