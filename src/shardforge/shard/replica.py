@@ -530,7 +530,7 @@ class Replica(GroupMember):
         if self.failure is None and isinstance(error, DatabaseError | OSError):
             try:
                 self.resign()
-            except Exception:  # it may read the log; a pump that went on would take the failed step for done
+            except Exception:  # noqa: BLE001 - it may read the log, and the failed step must not count as done
                 _log.exception("shard %d: it could not hand over before it stopped", self.id)
         self._stop(error)
         self._wake_pump()
