@@ -56,11 +56,14 @@ def events(cluster: Cluster, words: str) -> list[str]:
 
 def test_idle_shards_are_spread_within_seconds_and_every_node_shows_them() -> None:
     async def scene(cluster: Cluster) -> None:
-        await asyncio.sleep(4)  # later a replica may move for its bytes, and take a leadership with it
+        await asyncio.sleep(4)
         shown = [await (await cluster.session(node)).rows("SHOW SHARDS") for node in (1, 6)]
         assert [row[:6] for row in shown[0]] == [row[:6] for row in shown[1]]
         assert Counter(row[4] for row in shown[0][:-1]) == dict.fromkeys(range(1, 7), 1)
         assert max(Counter(node for row in shown[0][:-1] for node in row[5].split(",")).values()) <= 4
+        moves = events(cluster, "moves from")
+        await asyncio.sleep(8)
+        assert events(cluster, "moves from") == moves, "background work moves nothing"
 
     run_scene(scene, nodes=6, shards=6, led=1, settings=DEFAULTS)
 

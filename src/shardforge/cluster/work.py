@@ -35,9 +35,9 @@ OWN_SHARE = 0.75
 
 
 def weights(shards: Sequence[ShardState]) -> dict[ShardId, float]:
-    """The weight of leading each shard."""
+    """The weight of leading each shard. The meta shard always has background work, which does not count."""
     found = {shard.id: shard.load + IDLE_LOAD for shard in shards if shard.id != META_SHARD}
-    meta = sum(shard.load for shard in shards if shard.id == META_SHARD)
+    meta = sum(max(0.0, shard.load - IDLE_LOAD) for shard in shards if shard.id == META_SHARD)
     return found | {META_SHARD: meta + CONTROLLER_SHARE * sum(found.values())}
 
 
