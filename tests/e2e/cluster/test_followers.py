@@ -58,7 +58,13 @@ def test_a_follower_reads_and_refuses_to_write(cluster: ClusterProcesses) -> Non
         assert reader.execute("SELECT b FROM t WHERE a = %s", (7,)).fetchone() == ("b7",)
         assert reader.execute("SHOW transaction_read_only").fetchone() == ("on",)
         assert reader.execute("SELECT pg_is_in_recovery()").fetchone() == (True,)
+        assert reader.execute("CHECKPOINT").statusmessage == "CHECKPOINT"
+        for level in ("READ COMMITTED", "REPEATABLE READ"):
+            reader.execute(f"BEGIN ISOLATION LEVEL {level}; LOCK TABLE t IN ACCESS SHARE MODE")  # type: ignore[call-overload]
+            assert reader.execute("SELECT count(*) FROM t").fetchone() == (100,)
+            reader.execute("COMMIT")
         for sql, state in (
+            ("LOCK TABLE t IN SHARE MODE", "25006"),
             ("INSERT INTO t VALUES (0, '')", "25006"),
             ("CREATE TABLE never (a int)", "25006"),
             ("SELECT * FROM t FOR UPDATE", "25006"),

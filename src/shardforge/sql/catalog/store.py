@@ -285,7 +285,7 @@ class CatalogStore:
 
     def is_temporary_here(self, found: Descriptor | None, catalog: CatalogSnapshot) -> bool:
         """Whether an object of `catalog` is a temporary schema of a session of this process, or lies in one."""
-        if found is None or isinstance(found, (Role, Database)):
+        if self._peers is None or found is None or isinstance(found, (Role, Database)):
             return False
         schema = found if isinstance(found, Schema) else catalog.schema_by_id(found.schema_id)
         return schema is not None and schema.temporary_start == self.peers.membership.incarnation

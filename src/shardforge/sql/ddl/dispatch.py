@@ -163,7 +163,7 @@ async def _run(ddl: Ddl, statement: Node) -> str:
 async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
     """Carry out a DDL statement in the session's transaction; returns the command tag. `text`: see `Ddl`."""
     yield_point()  # a script may have many, and each copies the catalog's indexes
-    if ctx.store.peers.others and "LockStmt" not in node:
+    if "LockStmt" not in node and "CheckPointStmt" not in node and ctx.store.peers.others:
         await ctx.store.catch_up()  # it may depend on objects that it does not lock, such as others' temporary ones
     return await on_current_catalog(ctx, text, lambda ddl: _run(ddl, node))
 

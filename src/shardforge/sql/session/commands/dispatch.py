@@ -137,7 +137,7 @@ def try_run(session: Session, prepared: Prepared) -> Outcome | Parked | None:
 
 
 async def _ddl(session: Session, prepared: Prepared) -> Outcome:
-    if session.read_only and next(iter(prepared.node)) not in read_only.ALLOWED:
+    if session.read_only and not read_only.allows(session, prepared.node):
         hint = "" if session.stale is None else session.stale.hint
         raise read_only.refusal(read_only.command_name(prepared.node), hint)
     forget_leftovers(session.instance)

@@ -18,9 +18,6 @@ from shardforge.sql.session.state import SessionState
 
 Node = dict[str, Any]
 
-ALLOWED = {"CheckPointStmt", "LockStmt"}
-"""Statements carried out like DDL that change nothing a reader sees."""
-
 _STRENGTHS = {
     "LCS_FORKEYSHARE": "FOR KEY SHARE",
     "LCS_FORSHARE": "FOR SHARE",
@@ -37,6 +34,7 @@ _NAMES = {
     "CreateSchemaStmt": "CREATE SCHEMA",
     "ViewStmt": "CREATE VIEW",
     "TruncateStmt": "TRUNCATE TABLE",
+    "LockStmt": "LOCK TABLE",
     "CommentStmt": "COMMENT",
     "CreateRoleStmt": "CREATE ROLE",
     "AlterRoleStmt": "ALTER ROLE",
@@ -69,6 +67,13 @@ _PREFIXES = {
 def refusal(command: str, hint: str = "") -> TransactionError:
     """25006 for a command."""
     return TransactionError(f"cannot execute {command} in a read-only transaction", "25006", hint=hint)
+
+
+def allows(session: SessionState, statement: Mapping[str, Node]) -> bool:
+    """Whether a read-only session may run a statement that is carried out like DDL."""
+    if "LockStmt" in statement:  # a stale session has no way to stop the writers of other nodes
+        return session.stale is None or int(statement["LockStmt"]["mode"]) <= TableLockMode.ROW_EXCLUSIVE
+    return "CheckPointStmt" in statement
 
 
 def admits(session: SessionState, table: object) -> bool:
