@@ -43,7 +43,8 @@ class SessionDdl:
 
     @catalog.setter
     def catalog(self, changed: CatalogSnapshot) -> None:
-        self.session.overlay = changed
+        if self.session.stale is None:  # a stale session only locks tables, and keeps the catalog of its timestamp
+            self.session.overlay = changed
 
     @property
     def search_path(self) -> tuple[str, ...]:
