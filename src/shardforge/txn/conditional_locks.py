@@ -38,12 +38,15 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
         shards.setdefault(shard_of(key), []).append(key)
     places: list[tuple[LocalLeader, list[bytes]]] = []
     for shard, wanted in shards.items():
-        if shard.local is None or not transaction.row_locks.try_enter(transaction, shard):
+        if shard.local is None:
             return False
         since = shard.local.vacant_since(wanted)
         if since is None or (since > transaction.snapshot and transaction.isolation is not Isolation.READ_COMMITTED):
             return False
         places.append((shard.local, wanted))
+    # Only now: the lock epoch of a leader without a lease would cost the locks that its successor grants (rule R4).
+    if not all(transaction.row_locks.try_enter(transaction, shard) for shard in shards):
+        return False
     for leader, wanted in places:
         leader.lock_vacant(transaction.id, transaction.row_locks.next_step(), wanted)
     locks.set_all(keys, _VACANT)

@@ -10,6 +10,7 @@ import pytest
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import TransactionError
+from shardforge.txn.conditional_locks import lock_vacant
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from tests.asynchronous import given_by
 from tests.inline import Inline
@@ -57,6 +58,16 @@ async def test_a_lock_waits_for_the_commit_and_returns_what_it_wrote(store: Lone
     one.put(B, b"new")
     await one.commit()
     assert [(row.value, row.changed) for row in await waiting] == [(b"new", False)]
+    await two.rollback()
+
+
+@given_by(on_store)
+async def test_a_leader_that_locks_no_new_key_leaves_no_lock_epoch(store: LoneStore):
+    one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
+    await lock(one, A)
+    assert not lock_vacant(two, store.coordinator, [B, A])
+    assert not two.row_locks.shards
+    await one.rollback()
     await two.rollback()
 
 
