@@ -28,7 +28,11 @@ class Turns:
     def __init__(self, clock: Clock, make_entries: Callable[[], None]) -> None:
         self.on_turn: Callable[[], None] = lambda: None
         """It is called when a turn begins, and may still queue commands for it."""
+        self.is_alone: Callable[[], bool] = lambda: False
+        """Whether the process knows of no other."""
         self.gap_ns = 0
+        self._several_entries = False
+        """Whether a turn since the last tick had commands of several shards."""
         self._clock = clock
         self._make_entries = make_entries
         self._replicas: dict[Replica, int] = {}
@@ -62,6 +66,7 @@ class Turns:
     def release(self) -> None:
         """Let the replicas make their entries."""
         replicas, self._replicas, self._open = self._replicas, {}, False
+        self._several_entries = self._several_entries or len(replicas) > 1
         sizes = {replica: replica.queued_bytes() for replica in replicas} if self.gap_ns and len(replicas) > 1 else {}
         largest = max(sizes.values()) if sizes else 0
         for replica, since_ns in replicas.items():
@@ -86,7 +91,11 @@ class Turns:
 
     def _tick(self, now_ns: int) -> None:
         share = 0.0
-        if self._late_company:  # else the share does not matter, and a lone client is spared the system calls
+        # One entry without any message costs less than the idle time of a gap.
+        is_costly, self._several_entries = self._several_entries or not self.is_alone(), False
+        if (
+            is_costly and self._late_company
+        ):  # else the share does not matter, and a lone client is spared the system calls
             before, self._reading = self._reading, (now_ns, sum(self._clock.busy_ns()))
             share = (self._reading[1] - before[1]) / (now_ns - before[0])
         self.gap_ns = next_gap_ns(self.gap_ns, now_ns - self._tick_ns, share, late_company=self._late_company)

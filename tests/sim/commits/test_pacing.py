@@ -50,6 +50,12 @@ async def a_crowd_is_paced_while_the_core_is_full(cluster: Cluster) -> None:
     assert max(await waits_of(cluster, keys, 0.25, think_ms=10)) < UNPACED_SECONDS
 
 
+async def one_shard_of_a_lone_process_is_not_paced(cluster: Cluster) -> None:
+    keys = (await prepared(cluster))[:20]
+    cluster[1].host.turns.is_alone = cluster[1].services.client.is_alone
+    assert max(await waits_of(cluster, keys, 0.25, think_ms=10)) < UNPACED_SECONDS
+
+
 async def a_lone_writer_on_a_full_core_never_waits(cluster: Cluster) -> None:
     cluster[1].clock.fill_core(60)
     for _ in range(200):
@@ -98,6 +104,16 @@ async def writers_that_all_come_early_keep_the_gap_short(cluster: Cluster) -> No
         assert cluster[1].host.turns.gap_ns <= 3_000_000
 
 
+def run_as_if_among_others(scene) -> None:
+    """One node paces as it would in a cluster, and no message adds to its waits."""
+
+    async def staged(cluster: Cluster) -> None:
+        cluster[1].host.turns.is_alone = lambda: False
+        await scene(cluster)
+
+    run_scene(staged, nodes=1)
+
+
 FEW = a_shard_with_few_commits_skips_turns_for_8_ms_at_most
 CROWD = a_crowd_is_paced_while_the_core_is_full
 MUTANTS = {
@@ -105,6 +121,7 @@ MUTANTS = {
     "a gap without a limit": (CROWD, pacing.next_gap_ns, "GAP_NS_MAX", "1 << 60"),
     "a gap that stays on a free core": (CROWD, pacing.next_gap_ns, "busy_share < FREE_SHARE", "False"),
     "a lone command counts as company": (a_lone_writer_on_a_full_core_never_waits, Turns.want, "elif", "if"),
+    "a cheap turn is paced": (one_shard_of_a_lone_process_is_not_paced, Turns._tick, "is_costly and ", ""),
     "early company counts": (writers_that_all_come_early_keep_the_gap_short, pacing.is_late, ">= gap_ns", ">= 0"),
     "vain waits go on": (writers_that_come_in_step_are_seldom_paced, Turns._end_gap, "VAIN_WAITS_MAX", "1 << 60"),
     "no shard skips a turn": (FEW, pacing.skips_turn, "size * FEW < largest", "False"),
@@ -114,7 +131,7 @@ MUTANTS = {
 
 @pytest.mark.parametrize("scene", dict.fromkeys(scene for scene, *_ in MUTANTS.values()).keys())
 def test_scene(scene) -> None:
-    run_scene(scene, nodes=1)
+    run_as_if_among_others(scene)
 
 
 @pytest.mark.interpreted
@@ -122,4 +139,4 @@ def test_scene(scene) -> None:
 def test_a_scene_notices(name: str) -> None:
     scene, function, *pieces = MUTANTS[name]
     with mutated(function, *pieces), pytest.raises(AssertionError):
-        run_scene(scene, nodes=1)
+        run_as_if_among_others(scene)

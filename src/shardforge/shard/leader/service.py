@@ -125,6 +125,7 @@ class Leaders:
             messages.Measure.answered_by(stored.measure),
         )
         self.host.listen(self._on_change)
+        self.host.turns.is_alone = client.is_alone
         oracle.listeners.append(self._on_roster)
 
     # ---- calls -----------------------------------------------------------------------------------
