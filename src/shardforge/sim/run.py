@@ -39,7 +39,8 @@ CLIENTS = 4
 THINK_SECONDS = (0.005, 0.1)
 STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much counts as hung.
 HEAL_SECONDS = 90.0
-JUDGE_SECONDS = 10.0
+JUDGE_SECONDS = 30.0
+"""Where slices are shortest, their pauses add up to ten seconds in a query over some thousand rows."""
 COMPARE_SECONDS = 0.45
 SLICE_LOOKS = (2_000, 6, 2_000, 60)
 """Yield points in a time slice, by seed: some runs switch amid nearly every statement, and others seldom."""
