@@ -12,6 +12,7 @@ from shardforge.cluster.founding import Presence
 from shardforge.cluster.members import machines_ever
 from shardforge.errors import NetworkError
 from shardforge.ids import NodeId
+from shardforge.node.agent import DROP
 from shardforge.node.membership.discovery import find_cluster
 from shardforge.rpc.calls import pack
 from shardforge.shard.files import MemoryFiles
@@ -107,6 +108,22 @@ def test_a_cluster_remembers_its_copies_and_follows_a_new_factor() -> None:
         assert machines_ever(cluster[cluster.controller].controller.members) == 5
 
     run_scene(scene, nodes=5)
+
+
+def test_a_node_leaves_only_when_it_has_deleted_its_replicas() -> None:
+    async def scene(cluster: Cluster) -> None:
+        controller = cluster[1].controller
+        await until(lambda: len(controller.sight().alive) == 4)
+        lost = cluster.hold(DROP, to=3, count=None)
+        await cluster[1].begin(controller.drain(NodeId(3)))
+        await until(lambda: lost.time_out() or not any(3 in one.nodes for one in controller.shards()))
+        asked = len(lost.parcels)
+        await until(lambda: lost.time_out() or len(lost.parcels) >= asked + 3 or 3 not in controller.view().known)
+        lost.drop()
+        await until(lambda: 3 not in controller.view().known)
+        assert cluster[3].host.replicas == []
+
+    run_scene(scene, nodes=4)
 
 
 async def a_setting_outlives_the_node_that_has_set_it(cluster: Cluster) -> None:

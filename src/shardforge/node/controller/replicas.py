@@ -24,6 +24,7 @@ from shardforge.shard.descriptor import ShardDescriptor
 
 REPEAT_SECONDS = 0.9
 """A step is not repeated sooner, because the report that calls for it may be older than the step."""
+DISK_FAILURES = ("53100", "58030")
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -86,7 +87,10 @@ class ReplicaKeeper:
     async def remove_spare(
         self, node: NodeId, held: set[ShardId], sights: Mapping[ShardId, ShardSight], heirs: Mapping[ShardId, ShardId]
     ) -> set[ShardId]:
-        """Have a node delete replicas that their groups removed, and those of ended shards; which they are."""
+        """Have a node delete replicas that their groups removed, and those of ended shards.
+
+        Return the shards that need not be waited for. A node whose disk fails to delete them may leave all the same.
+        """
         gone = [drop for shard in sorted(held) if shard in sights and (drop := await self._spare(sights[shard], node))]
         gone += [Drop(shard, 0, heirs[shard]) for shard in sorted(held) if shard in heirs]
         try:
@@ -94,6 +98,8 @@ class ReplicaKeeper:
                 await self._calls.to(node, DROP, gone)
         except DatabaseError as error:
             log.debug("node %d keeps replicas for now: %s", node, error)
+            if error.sqlstate not in DISK_FAILURES:
+                return set()
         return {drop.shard for drop in gone}
 
     async def _spare(self, shard: ShardSight, node: NodeId) -> Drop | None:
