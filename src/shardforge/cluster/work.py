@@ -19,7 +19,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 
 IDLE_LOAD = 20.0
 """The weight of an idle shard, in requests a second. Background work stays below it, and moves nothing."""
-CONTROLLER_SHARE = 0.08
+CONTROLLER_SHARE = 0.02
 """The controller's own work, as a share of the work of all leaders."""
 DUES_MAX = 4 / 3
 """Only a shard with more than so many times a process's due of all requests is split for its load.
