@@ -11,7 +11,7 @@ from typing import Final
 
 TICK_NS: Final = 10_000_000
 STEP_NS: Final = 1_000_000
-GAP_NS_MAX: Final = 8_000_000
+GAP_NS_MAX: Final = 12_000_000
 FULL_SHARE: Final = 0.85
 FREE_SHARE: Final = 0.75
 VAIN_WAITS_MAX: Final = 4

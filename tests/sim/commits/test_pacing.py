@@ -45,9 +45,9 @@ async def waits_of(cluster: Cluster, keys: list[int], seconds: float, think_ms: 
 
 async def a_crowd_is_paced_while_the_core_is_full(cluster: Cluster) -> None:
     keys = (await prepared(cluster))[:20]
-    assert 0.006 < max(await waits_of(cluster, keys, 0.25, think_ms=10)) < 0.008 + UNPACED_SECONDS
+    assert 0.008 < max(await waits_of(cluster, keys, 0.4, think_ms=20)) < 0.012 + UNPACED_SECONDS
     cluster[1].clock.fill_core(0)
-    assert max(await waits_of(cluster, keys, 0.25, think_ms=10)) < UNPACED_SECONDS
+    assert max(await waits_of(cluster, keys, 0.4, think_ms=20)) < UNPACED_SECONDS
 
 
 async def one_shard_of_a_lone_process_is_not_paced(cluster: Cluster) -> None:
@@ -73,14 +73,14 @@ async def propose_for(seconds: float, replica: Replica, size: int, pause: float)
     return waits
 
 
-async def a_shard_with_few_commits_skips_turns_for_8_ms_at_most(cluster: Cluster) -> None:
+async def a_shard_with_few_commits_skips_turns_for_12_ms_at_most(cluster: Cluster) -> None:
     host = cluster[1].host
     busy, quiet = host.find(1), host.find(2)
     host.turns.gap_ns, host.turns._tick_ns = 2_000_000, 1 << 60  # the gap stays as it is
     before = busy.applied, quiet.applied
     _, waits = await asyncio.gather(propose_for(0.1, busy, 500, 0.0005), propose_for(0.1, quiet, 0, 0.001))
     assert 0 < quiet.applied - before[1] < (busy.applied - before[0]) / 2
-    assert max(waits) < 0.008
+    assert max(waits) < 0.012
 
 
 async def writers_that_come_in_step_are_seldom_paced(cluster: Cluster) -> None:
@@ -114,7 +114,7 @@ def run_as_if_among_others(scene) -> None:
     run_scene(staged, nodes=1)
 
 
-FEW = a_shard_with_few_commits_skips_turns_for_8_ms_at_most
+FEW = a_shard_with_few_commits_skips_turns_for_12_ms_at_most
 CROWD = a_crowd_is_paced_while_the_core_is_full
 MUTANTS = {
     "no pacing": (CROWD, pacing.next_gap_ns, "busy_share > FULL_SHARE", "False"),

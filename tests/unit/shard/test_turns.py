@@ -52,7 +52,7 @@ def test_commands_whose_timestamps_have_come_need_no_further_turn() -> None:
     [
         (0, 1, 0.86, True, 1),
         (3, 5, 1.0, True, 4),
-        (8, 1, 1.0, True, 8),
+        (12, 1, 1.0, True, 12),
         (3, 1, 0.8, True, 3),
         (3, 1, 0.74, True, 2),
         (3, 1, 1.0, False, 2),
