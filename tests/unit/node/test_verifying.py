@@ -9,7 +9,8 @@ import pytest
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Watch
+from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Verification, Watch
+from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
@@ -127,6 +128,25 @@ async def test_what_cannot_be_compared_is_told(three: Three):
     assert "cannot be reached" in found["replicas"][lost - 1]["error"]
     with pytest.raises(DatabaseError, match="no shard 99"):
         await network.call(controller_node.id, VERIFY.name, pack(99), 20)
+
+
+@given_by(on_three)
+async def test_a_replica_that_goes_amid_the_comparison_does_not_count(three: Three, *, monkeypatch):
+    controller = (await three.controller()).controller
+    await until(lambda: controller.map.whole)
+    await verified(three, 1)
+    monkeypatch.setattr(controller, "_round", lambda: asyncio.sleep(0))  # or it would add the replica again
+    drive = Verification._drive
+
+    async def drive_after_a_removal(self: Verification, replica: Replica, index: int) -> None:
+        if len(replica.members.voters) == 3:
+            assert replica.change_members(ConfChange((Change(ChangeKind.REMOVE, NodeId(replica.lead % 3 + 1)),)))
+            await until(lambda: len(replica.members.voters) == 2)
+        await drive(self, replica, index)
+
+    monkeypatch.setattr(Verification, "_drive", drive_after_a_removal)
+    found = await verified(three, 1)
+    assert (found["equal"], found["complete"], len(found["replicas"])) == (True, True, 2), found
 
 
 @given_by(on_three)

@@ -20,6 +20,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import asdict
 
+from shardforge.cluster.goal import nodes_of
 from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
@@ -189,26 +190,22 @@ class Verification:
     # ---- the leader's part --------------------------------------------------------------------------
 
     async def _compare(self, replica: Replica) -> dict[str, Any]:
-        members = replica.members
-        nodes = sorted({*members.voters, *members.voters_outgoing, *members.learners})
+        nodes = sorted(nodes_of(replica.members))
         wanted = Watch(replica.id, 0)
         failed: dict[NodeId, DatabaseError] = {}
         for ahead in AHEAD:
             wanted = Watch(replica.id, replica.last_index + ahead)
-            asked = [self._calls.to(NodeId(node), WATCH, wanted) for node in nodes]
+            asked = [self._calls.to(node, WATCH, wanted) for node in nodes]
             answers = await asyncio.gather(*map(_outcome, asked))
-            failed = {
-                NodeId(node): answer
-                for node, answer in zip(nodes, answers, strict=True)
-                if isinstance(answer, DatabaseError)
-            }
+            failed = {node: one for node, one in zip(nodes, answers, strict=True) if isinstance(one, DatabaseError)}
             if not any(error.sqlstate == "55000" for error in failed.values()):
                 break
         await self._drive(replica, wanted.index)
-        living = [NodeId(node) for node in nodes if NodeId(node) not in failed]
+        living = sorted(nodes_of(replica.members).intersection(nodes) - failed.keys())
         digests = [self._calls.to(node, TAKE, wanted) for node in living]
         taken = dict(zip(living, await asyncio.gather(*map(_outcome, digests)), strict=True))
-        return _compared(wanted, {**failed, **taken})
+        members = nodes_of(replica.members)  # a replica that has moved away meanwhile may never get the entry
+        return _compared(wanted, {node: one for node, one in {**failed, **taken}.items() if node in members})
 
     async def _drive(self, replica: Replica, index: int) -> None:
         """Fill the log with entries that do nothing, up to `index`. Raises ConsensusError: this node leads no more."""
