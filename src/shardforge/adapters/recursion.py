@@ -16,6 +16,13 @@ STACK_BYTES = 64 * 1024 * 1024
 BYTES_PER_CALL = 8 * 1024
 """More than any way through C takes from one Python call to the next; measured: under 1 kB."""
 CALLS_MAX = 8_000
+CALLS_MIN = 1_600
+"""A level of PL/pgSQL takes three calls or more, and programs count on nearly 500 levels. Any thread bears so many."""
+
+
+def allow_nested_routines() -> None:
+    """Raise the recursion limit as little as a node needs, also in a process that is the user's."""
+    sys.setrecursionlimit(max(sys.getrecursionlimit(), CALLS_MIN))
 
 
 def allow_deep_statements() -> int:

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from shardforge import __version__
 from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
+from shardforge.adapters.recursion import allow_nested_routines
 from shardforge.adapters.upstreams import LibpqUpstreams
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
@@ -196,6 +197,7 @@ class Node:
 
     async def _start(self) -> None:
         config, local, founding = self.config, self._local, self._founding
+        allow_nested_routines()
         self._blocking = ThreadBlocking()
         self._reloader = reloader = Reloader(self.live, self._source, self._address, self.clock)
         first_password(config.security)  # a file that cannot be read is told at once

@@ -13,6 +13,7 @@ import pytest
 import shardforge
 from shardforge.client import Client
 from shardforge.errors import DatabaseError
+from shardforge.telemetry.counters import COMPILED
 
 
 @pytest.fixture(scope="module")
@@ -35,6 +36,15 @@ def test_a_query_gives_a_table_of_arrow(database: Client) -> None:
     table = query.arrow()
     assert table.to_pylist() == [{"region": "r0", "total": Decimal("3.75"), "mean": Decimal("1.875"), "text": "$1"}]
     assert table.schema.field("total").type == pa.decimal128(38, 2)
+
+
+def test_routines_nest_deeper_than_the_default_recursion_limit_allows(database: Client) -> None:
+    database.execute(
+        "CREATE FUNCTION depth(n int) RETURNS int LANGUAGE plpgsql"
+        " AS $$ BEGIN IF n = 0 THEN RETURN 0; END IF; RETURN 1 + depth(n - 1); END $$"
+    )
+    levels = 486 if COMPILED else 80
+    assert database.execute("SELECT depth($1)", [levels]).rows == [(levels,)]
 
 
 def test_a_number_too_long_for_a_decimal_stays_text(database: Client) -> None:
