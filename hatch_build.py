@@ -56,7 +56,7 @@ COMPILED: Final = {
     ),
     "sql.execute.operators": "aggregation apply basic distinct index_join joins scans sorting",
     "sql.execute.expressions": "common_forms",
-    "sql.execute.spilling": "merge_sort",
+    "sql.execute.spilling": "accounts merge_sort sizes",
     "sql.execute.constraints": "basic deferral",
     "sql.execute.dml": "encoded rowwriter triggers",
     "sql.execute.fastpath": "at_once onerow parameters",

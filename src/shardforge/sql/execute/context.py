@@ -8,19 +8,20 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
-from sys import getsizeof
 from typing import Any, Protocol, TypeVar
 
-from shardforge.errors import QueryError
+from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, free_later, yield_point
 from shardforge.sql.bind.tree import ColumnId, Query, Scan
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import Deferral, Pending, referenced_by
+from shardforge.sql.execute.spilling.accounts import Account as Account
+from shardforge.sql.execute.spilling.accounts import Allowance
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.functions.context import EvalContext
-from shardforge.storage.spill import SpillFile, SpillSpace
+from shardforge.storage.spill import SpillSpace
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 from shardforge.txn.newest import Newest
 from shardforge.txn.reader import Reader
@@ -83,6 +84,7 @@ class ExecContext:
     """One session's statements: coordinator, evaluation context, transaction, and checks due at commit."""
 
     __slots__ = (
+        "budget",
         "coordinator",
         "deferral",
         "eval",
@@ -117,6 +119,7 @@ class ExecContext:
         self.large = large
         self.usage: Usage = Usage() if session is None else session.instance.usage
         self.spill: SpillSpace = SpillSpace() if session is None else session.instance.spill
+        self.budget: Budget = Budget() if session is None else session.instance.budget
         self.transaction: Transaction | None = None
         self.newest: Newest | None = None
         """The view of its statements that run at once, made for the first of them."""
@@ -125,6 +128,10 @@ class ExecContext:
         self.deferral = Deferral()
         self.running: dict[Running, Any] = {}
         """The plans of the statements that have begun and not ended."""
+
+    def account(self) -> Account:
+        """An account with a `work_memory` of its own, for rows that outlive their statement. It has to be closed."""
+        return Account(Allowance(self.work_memory, self.budget, self.spill))
 
     def virtual_context(self) -> VirtualContext:
         """The context from which catalog tables make their rows."""
@@ -189,11 +196,12 @@ class Run:
     """One execution of a plan.
 
     `outer` holds the current values of columns that inner plans take from enclosing ones; ids are unique in a
-    statement. `memo` is private to operators, keyed by them. `memory` counts what is held of `work_memory`.
+    statement. `memo` is private to operators, keyed by them.
     """
 
     __slots__ = (
         "_account",
+        "_allowance",
         "after",
         "ahead",
         "budget",
@@ -205,7 +213,6 @@ class Run:
         "has_seen",
         "in_after_work",
         "memo",
-        "memory",
         "outer",
         "params",
         "planning",
@@ -241,7 +248,7 @@ class Run:
         """Whether the plan has side effects and rows may be left untaken. Such rows must have none."""
         self.resumes = False
         """Whether locked rows go out as they are fetched, so that the statement cannot begin again."""
-        self.memory = 0
+        self._allowance: Allowance | None = None
         self.seen = 0
         """Rows read of tables."""
         self.budget = NO_LIMIT
@@ -274,9 +281,20 @@ class Run:
         """Whether the statement has another plan for its next snapshot, which is allocated now."""
         return self.planning is not None and await self.planning.renew(self.transaction)
 
+    def allowance(self) -> Allowance:
+        """The memory that all its accounts share. Most statements keep no rows, so it is made only when needed."""
+        if self._allowance is None:
+            self._allowance = Allowance(self.exec.work_memory, self.exec.budget, self.exec.spill)
+        return self._allowance
+
+    def end(self) -> None:
+        """Its rows are not needed any more."""
+        if self._allowance is not None:
+            self._allowance.end()
+
     @property
     def account(self) -> Account:
-        """The account of what is kept to the statement's end. It makes a cycle, so it is made only when needed."""
+        """The account of what is kept to the statement's end."""
         if self._account is None:
             self._account = Account(self)
         return self._account
@@ -337,79 +355,3 @@ class Run:
         """Let others run after a portion of changes, and what a large transaction wrote leave the memory."""
         yield_point()
         await self.transaction.stream()
-
-    def hold_bytes(self, size: int) -> None:
-        """Account for `size` bytes; 53200 past the limit. See `Account`."""
-        self.memory += size
-        if self.memory > self.exec.work_memory:
-            raise QueryError(
-                "out of memory",
-                "53200",
-                detail=f"The statement needs more than the {self.exec.work_memory} bytes of sql.work_memory.",
-            )
-
-
-class Account:
-    """The memory and disk space that one operator holds in one execution: released however the execution ends."""
-
-    __slots__ = ("_file", "_run", "_size")
-
-    def __init__(self, run: Run) -> None:
-        self._run = run
-        self._size = 0
-        self._file: SpillFile | None = None
-
-    def __enter__(self) -> Account:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        """Give everything back."""
-        self.release()
-        if self._file is not None:
-            self._file.close()
-
-    def hold(self, rows: Sequence[Any]) -> None:
-        """Keep rows in memory. Raises: 53200 past the statement's limit."""
-        if rows:
-            self.hold_bytes(len(rows) * size_of(rows[-1]))
-
-    def hold_bytes(self, size: int) -> None:
-        """Keep some bytes in memory. Raises: 53200."""
-        self._size += size
-        self._run.hold_bytes(size)
-
-    def keep(self, rows: Sequence[Any]) -> bool:
-        """Keep rows in memory for now. False: there is no room for more, and what can go to disk has to."""
-        if rows:
-            self.keep_bytes(len(rows) * size_of(rows[-1]))
-        return not self.is_full
-
-    def keep_bytes(self, size: int) -> None:
-        """Keep some bytes in memory for now."""
-        self._size += size
-        self._run.memory += size
-
-    @property
-    def is_full(self) -> bool:
-        """Whether what can go to disk has to. Each operator may keep a little, whatever the others have."""
-        limit = self._run.exec.work_memory
-        return self._run.memory > limit * 3 // 4 and self._size > limit // 32
-
-    def release(self) -> None:
-        """Release the account's memory: its rows are on disk now, or no longer needed."""
-        self._run.memory -= self._size
-        self._size = 0
-
-    def file(self) -> SpillFile:
-        """This operator's file for what does not fit into memory. Raises StorageError."""
-        if self._file is None:
-            self._file = self._run.exec.spill.file()
-        return self._file
-
-
-def size_of(row: Sequence[Any]) -> int:
-    """About the memory of one row, its values included."""
-    return getsizeof(row) + sum(map(getsizeof, row))

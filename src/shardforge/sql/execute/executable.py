@@ -180,6 +180,8 @@ class Executable:
                         choices.release_unwanted(run.transaction)
                         await run.transaction.row_locks.settled()
                     return run, result
+                finally:
+                    run.end()
                 if planning is not None and await run.replanned():
                     if choices is not None:
                         choices.release_unwanted(run.transaction)
@@ -251,11 +253,14 @@ class Executable:
                     yield batch
 
     async def _batches(self, run: Run, goal: int) -> AsyncGenerator[list[Row], None]:
-        with closing(self._root.open(run)) as cursor:
-            while (batch := await cursor.next(goal)) is not None:
-                yield batch
-                if goal < ALL_ROWS:
-                    goal = max(goal - len(batch), 1)
+        try:
+            with closing(self._root.open(run)) as cursor:
+                while (batch := await cursor.next(goal)) is not None:
+                    yield batch
+                    if goal < ALL_ROWS:
+                        goal = max(goal - len(batch), 1)
+        finally:
+            run.end()
 
     async def _large(self, run: Run, query: LargeQuery, goal: int, wanted: int) -> AsyncGenerator[list[Row], None]:
         """A query that may turn out to be large: then it begins again with columns, unless they cannot answer it."""

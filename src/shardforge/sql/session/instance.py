@@ -12,6 +12,7 @@ from shardforge.config import Config
 from shardforge.config.live import LiveConfig
 from shardforge.ids import TxnId
 from shardforge.ports import Clock, Upstreams
+from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.replication.positions import Attempts, Receiving
@@ -60,6 +61,7 @@ class Instance:
     """How many entries about relations were left when `leftovers` were last removed."""
     spill: SpillSpace = field(default_factory=SpillSpace)
     """Disk space for statements that need more memory than they may have."""
+    budget: Budget = field(default_factory=Budget)
     advisory: AdvisoryClient = field(default_factory=AdvisoryClient)
     membership: Membership | None = None
     """The way to the sessions of other processes (`cluster.sharing`)."""

@@ -16,12 +16,13 @@ from shardforge.scheduler.yielding import ROWS, each, parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import COLLECTED_BYTES, ByRow, accumulator
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
+from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.rows import project_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.row_files import Parts
+from shardforge.sql.execute.spilling.sizes import size_of
 from shardforge.sql.types.registry import sort_key
 
 STATE_BYTES: Final = 200

@@ -19,7 +19,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.access import AccessReader
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, size_of
+from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Rationed, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import Function, layout_of
 from shardforge.sql.execute.rows import (
@@ -32,6 +32,7 @@ from shardforge.sql.execute.rows import (
     project_function,
     row_function,
 )
+from shardforge.sql.execute.spilling.sizes import size_of_rows
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.fastpath.onerow import OneRow
@@ -336,10 +337,10 @@ class _Materialized(Staged):
             if self._kept is not None:
                 run.memo[self._operator] = self._kept
         elif self._kept is not None:
-            size = len(batch) * size_of(batch[-1])
-            if size <= self._room:
+            size = size_of_rows(batch)
+            if size <= self._room and size <= run.exec.budget.room:
                 self._room -= size
-                run.hold_bytes(size)
+                run.account.hold_bytes(size)
                 self._kept.append(batch)
             else:
                 self._kept = None

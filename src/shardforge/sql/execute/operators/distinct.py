@@ -13,13 +13,14 @@ from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.execute.context import Account, Row, Run, size_of
+from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, one_batch
 from shardforge.sql.execute.operators.basic import Appended, Operator
 from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.rows import key_function, row_key_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.row_files import Parts
+from shardforge.sql.execute.spilling.sizes import size_of
 
 _NUMBER = itemgetter(0)
 

@@ -1,1 +1,1 @@
-"""Rows that do not fit into the memory of a statement: rows in files, and sorting by merges."""
+"""Rows that do not fit into the memory of a statement: their sizes and accounts, rows in files, and merges."""

@@ -13,7 +13,8 @@ from typing import Any, Final
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, free_later, yield_point
-from shardforge.sql.execute.context import Account, size_of
+from shardforge.sql.execute.context import Account
+from shardforge.sql.execute.spilling.sizes import size_of
 from shardforge.storage.spill import Piece, SpillFile
 
 BLOCK_ROWS: Final = 1024

@@ -56,6 +56,10 @@ class Jsonb:
         tree: JsonTree = self._tree
         return tree
 
+    def forms(self) -> list[Any]:
+        """All that it holds in memory: its text, its tree and its sort key, as far as they have been made."""
+        return [self.stored, None if self._tree is _UNPARSED else self._tree, self._key]
+
     def is_object(self) -> bool:
         """Whether the value is an object."""
         return self.stored[0] == 123 if self.stored else isinstance(self._tree, dict)

@@ -1,0 +1,42 @@
+"""The one budget of a process's memory, and who has how much of it.
+
+Caches, transactions, columns, vectors and workers each have a limit of their own. Statements get what these leave,
+because a statement can go on with temporary files, or wait.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Final
+
+from shardforge.scheduler.waiting import Signal
+
+LEAST_PART: Final = 8
+"""Statements may have an eighth of the limit whatever the others hold, so that none of those can stop them all."""
+
+
+class Budget:
+    """The memory of one process, with its workers."""
+
+    def __init__(self, limit: int = sys.maxsize) -> None:
+        self.limit = limit
+        self.users: dict[str, Callable[[], int]] = {}
+        """The bytes that each of the other users holds or has reserved, by its name in the metrics."""
+        self.statements = 0
+        """The bytes of all statements and cursors."""
+        self.given_back = Signal()
+
+    @property
+    def free(self) -> int:
+        """The bytes that nobody has. Less than 0: the users have more than the limit."""
+        return self.limit - self.statements - sum([used() for used in self.users.values()])
+
+    @property
+    def room(self) -> int:
+        """The bytes that statements may still take."""
+        return max(self.free, self.limit // LEAST_PART - self.statements)
+
+    def usage(self) -> dict[str, int]:
+        """The bytes of every user."""
+        return {name: used() for name, used in self.users.items()} | {"statements": self.statements}
