@@ -7,6 +7,7 @@ import logging
 import signal
 import sys
 from collections.abc import Callable
+from functools import partial
 from time import perf_counter
 
 import typer
@@ -20,7 +21,9 @@ from shardforge.adapters.recursion import allow_deep_statements
 from shardforge.config import Config, join_address
 from shardforge.config.values import is_wildcard
 from shardforge.node import Node
+from shardforge.node.memory import is_busy
 from shardforge.scheduler import yielding
+from shardforge.scheduler.heap import keep_trimmed
 from shardforge.scheduler.slices import SLICE_SECONDS, Scheduler
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.functions.registry import load_in_steps
@@ -67,6 +70,9 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")
     assert node.admitting is not None, "started"
     warned = asyncio.create_task(node.admitting.warn_if_open(node.address[0], node.clock), name="warning")
+    assert node.lifecycle is not None, "started"
+    budget = node.lifecycle.budget
+    trimmed = asyncio.create_task(keep_trimmed(budget.limit, partial(is_busy, budget)), name="heap")
     if node.machine is None:
         host, port = node.address
         shown = "127.0.0.1" if is_wildcard(host) else host
@@ -78,7 +84,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
         await yield_now()
     await asyncio.wait({stopped, dismissed}, return_when=asyncio.FIRST_COMPLETED)
     left = not stopped.done()
-    for task in (stopped, dismissed, warned):
+    for task in (stopped, dismissed, warned, trimmed):
         task.cancel()
     await node.stop()
     if not left or dismissed.result() is not None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardforge.config import MIB, Config, join_address, split_address
+from shardforge.config.memory import apportioned
 
 PAUSE_SECONDS_MIN = 0.1
 PAUSE_SECONDS_MAX = 30.0
@@ -22,14 +23,17 @@ def divided(config: Config, count: int) -> Config:
 
     The columnar copy keeps all of its memory, because only the first process has one.
     """
+    config = apportioned(config)
+    columns = config.columns.memory
+    cluster = replace(config.cluster, memory=max((config.cluster.memory - columns) // count, MIB) + columns)
     storage = replace(
         config.storage,
         block_cache_size=max(config.storage.block_cache_size // count, MIB),
         write_buffer_size=max(config.storage.write_buffer_size // count, MIB),
     )
-    sql = replace(config.sql, transaction_memory=max(config.sql.transaction_bytes // count, 16 * MIB))
-    vectors = replace(config.vectors, memory=max(config.vectors.memory_bytes // count, MIB))
-    return replace(config, storage=storage, sql=sql, vectors=vectors)
+    sql = replace(config.sql, transaction_memory=max(config.sql.transaction_memory // count, 16 * MIB))
+    vectors = replace(config.vectors, memory=max(config.vectors.memory // count, MIB))
+    return replace(config, cluster=cluster, storage=storage, sql=sql, vectors=vectors)
 
 
 def advertised(config: Config, port: int) -> str:
@@ -49,6 +53,7 @@ def settings_of(config: Config, number: int, port: int, first_port: int) -> Conf
     own = replace(
         cluster,
         node_id=0,
+        memory=cluster.memory - config.columns.memory,
         bind_address=join_address(host, port),
         advertise_address=advertise,
         data_directory=f"{cluster.data_directory}/process_{number}",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
@@ -10,40 +11,42 @@ _CGROUPS = Path("/sys/fs/cgroup")
 _MEMBERSHIP = Path("/proc/self/cgroup")
 
 
-def core_count() -> int:
-    """The cores that this process may run on."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1  # not Linux
+def core_count(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> int:
+    """The cores that this process may run on, and that its control groups let it fill."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    for group in _groups(membership, cgroups, "cpu"):
+        words = _words(group / "cpu.max") or _words(group / "cpu.cfs_quota_us") + _words(group / "cpu.cfs_period_us")
+        if len(words) == 2 and words[0].isdigit():  # "max" and -1: no limit
+            cores = min(cores, math.ceil(int(words[0]) / int(words[1])))
+    return cores
 
 
 def memory_bytes(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> int:
     """The machine's memory, or what the process's control groups leave of it: of a container, or a systemd service."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    for file in _limits(membership, cgroups):
-        try:
-            text = file.read_text(encoding="ascii").strip()
-        except OSError:
-            continue  # the root has none, and a container may not see its own path
-        if text.isdigit():  # "max": none
-            memory = min(memory, int(text))
+    for group in _groups(membership, cgroups, "memory"):
+        words = _words(group / "memory.max") or _words(group / "memory.limit_in_bytes")
+        if words and words[0].isdigit():  # "max": no limit
+            memory = min(memory, int(words[0]))
     return memory
 
 
-def _limits(membership: Path, cgroups: Path) -> Iterator[Path]:
-    """The files with the limits of the process's group and all above it, in versions 1 and 2 of control groups."""
+def _words(file: Path) -> list[str]:
+    try:
+        return file.read_text(encoding="ascii").split()
+    except OSError:
+        return []  # the root has no limits, and a container may not see its own path
+
+
+def _groups(membership: Path, cgroups: Path, controller: str) -> Iterator[Path]:
+    """The folders of the process's group and of all above it, in versions 1 and 2 of control groups."""
     try:
         lines = membership.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     except OSError:
         lines = []  # not Linux
     for line in lines:
         _, controllers, path = line.split(":", 2)
-        if not controllers:
-            folder, name = cgroups, "memory.max"
-        elif "memory" in controllers.split(","):
-            folder, name = cgroups / "memory", "memory.limit_in_bytes"
-        else:
-            continue
-        group = PurePosixPath(path.lstrip("/"))
-        for part in (group, *group.parents):
-            yield folder / part / name
+        if not controllers or controller in controllers.split(","):
+            group = PurePosixPath(path.lstrip("/"))
+            for part in (group, *group.parents):
+                yield (cgroups / controller if controllers else cgroups) / part

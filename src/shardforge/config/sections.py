@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from shardforge.config import values
 from shardforge.config.login_rules import AUTHENTICATIONS, Rule, checked_rules, rules_in
-from shardforge.config.resources import core_count, memory_bytes
+from shardforge.config.resources import core_count
 from shardforge.config.values import MIB
 
 RESTART: Final = "restart"
@@ -69,6 +69,12 @@ class ClusterConfig:
         lambda v: 0 if v == "auto" else values.integer(0, 64)(v),
         'an integer from 0 to 64, or "auto"',
         'How many processes run SQL on this machine, each on a core of its own. 0 or "auto": half of the cores.',
+    )
+    memory: int = key(
+        0,
+        values.size_or_none(256 * MIB),
+        'a size like "4GB", 256MB or more, or 0',
+        "Memory for everything that this machine's processes do. 0: that of the container, or else of the machine.",
     )
     join: str = key(
         "",
@@ -169,16 +175,16 @@ class StorageConfig:
         "How data files are compressed.",
     )
     block_cache_size: int = key(
-        256 * MIB,
-        values.size(MIB),
-        'a size like "256MB", 1MB or more',
-        "Cache of a node, shared by all its shards: half for file blocks, half for rows.",
+        0,
+        values.size_or_none(MIB),
+        'a size like "256MB", 1MB or more, or 0',
+        "Cache of all shards: half for file blocks, half for rows. 0: an eighth of cluster.memory, 256MB at most.",
     )
     write_buffer_size: int = key(
-        64 * MIB,
-        values.size(MIB),
-        'a size like "64MB", 1MB or more',
-        "Memory for writes that are not yet in files, shared by all shards of a node.",
+        0,
+        values.size_or_none(MIB),
+        'a size like "64MB", 1MB or more, or 0',
+        "Memory of all shards for writes that are not yet in files. 0: 1/32 of cluster.memory, 64MB at most.",
     )
     gc_retention_sec: int = key(
         600,
@@ -316,13 +322,13 @@ class SqlConfig:
         256 * MIB,
         values.size(MIB),
         'a size like "256MB", 1MB or more',
-        "Memory that one statement may use. Beyond it, sorts, joins and groups go on with temporary files.",
+        "The most memory of one statement or cursor. Beyond it, or sooner where memory is short, rows go to disk.",
     )
     transaction_memory: int = key(
         0,
         values.size_or_none(16 * MIB),
         'a size like "2GB", 16MB or more, or 0',
-        "Memory for the uncommitted writes of all sessions (53200 beyond it). 0: half of the machine's.",
+        "Memory for the uncommitted writes of all sessions (53200 beyond it). 0: half of cluster.memory.",
     )
 
     transaction_stream_size: int = key(
@@ -343,16 +349,6 @@ class SqlConfig:
         "true or false",
         "Whether superusers may make functions in Python. Such a function may do what the node's user may.",
     )
-
-    @property
-    def transaction_bytes(self) -> int:
-        """`transaction_memory`, or what it stands for."""
-        return self.transaction_memory or memory_bytes() // 2
-
-    @property
-    def stream_bytes(self) -> int:
-        """`transaction_stream_size`, or less where the memory is small."""
-        return min(self.transaction_stream_size, self.transaction_bytes // 4)
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,7 +372,7 @@ class ColumnsConfig:
         0,
         values.size_or_none(64 * MIB),
         'a size like "2GB", 64MB or more, or 0',
-        "Memory for the copy and its queries, which spill beyond it. 0: a quarter of the machine's.",
+        "Memory for the copy and its queries, which spill beyond it. 0: a quarter of cluster.memory.",
     )
     threads: int = key(
         0,
@@ -392,11 +388,6 @@ class ColumnsConfig:
     )
 
     @property
-    def memory_bytes(self) -> int:
-        """`memory`, or what it stands for."""
-        return self.memory or memory_bytes() // 4
-
-    @property
     def threads_used(self) -> int:
         """`threads`, or what it stands for."""
         return self.threads or max(core_count() - 1, 1)
@@ -410,13 +401,8 @@ class VectorsConfig:
         0,
         values.size_or_none(MIB),
         'a size like "2GB", 1MB or more, or 0',
-        "Memory for all vector indexes. Queries do without one that does not fit. 0: a quarter of the machine's.",
+        "Memory for all vector indexes. Queries do without one that does not fit. 0: a quarter of cluster.memory.",
     )
-
-    @property
-    def memory_bytes(self) -> int:
-        """`memory`, or what it stands for."""
-        return self.memory or memory_bytes() // 4
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,11 +13,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from shardforge.config import ColumnsConfig
 from shardforge.config.live import LiveConfig
 from shardforge.config.loading import first_password
+from shardforge.config.memory import apportioned
 from shardforge.ids import NodeId
 from shardforge.node.unreadable import tell_unreadable
 from shardforge.ports import Blocking, Clock, Upstreams
+from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.authentication import SUPERUSER
@@ -48,14 +51,15 @@ from shardforge.txn.store import Store, join_store
 
 
 def _columnar(
-    instance: Instance, store: Store, workers: Workers, renewer: Renewer, machine: NodeId | None
+    instance: Instance, config: ColumnsConfig, store: Store, workers: Workers, renewer: Renewer, machine: NodeId | None
 ) -> ColumnarQueries:
     """The service that answers large queries. Nothing is loaded or copied before there is a large table."""
-    catalog, clock, spill, config = instance.catalog, instance.clock, instance.spill, instance.config.columns
+    catalog, clock, spill = instance.catalog, instance.clock, instance.spill
     if machine is not None:
         return ColumnarQueries(SharedCopy(machine, catalog, store.membership, clock, config, spill), instance.telemetry)
     directory = None if spill.directory is None else spill.directory / "columns"
     copy = ColumnarCopy(catalog, workers, store.services.blocking, clock, config, directory, spill)
+    instance.budget.users["columns"] = lambda: config.memory if copy.is_open else 0
     keeper = Keeper(copy, catalog, workers, instance.usage, clock, renewer.commits)
     return ColumnarQueries(copy, instance.telemetry, keeper.run(), CopyService(copy, catalog, store.membership).run())
 
@@ -86,10 +90,11 @@ class Incarnation:
         randomness: random.Random,
         set_log_level: Callable[[str], None],
         started_us: int,
+        budget: Budget,
         machine: NodeId | None,
     ) -> Incarnation:
         """Wait until a controller admits this node, and load the catalog. `machine`: see `Member`."""
-        config = live.now
+        config = apportioned(live.now)
         host, store = services.host, await join_store(services, config)
         host.damaged()  # what was met just now counts from the first statement on
         try:
@@ -102,7 +107,7 @@ class Incarnation:
         in_memory = config.storage.engine == "memory"
         directory = None if in_memory else Path(config.cluster.data_directory)
         spill = SpillSpace(directory, config.columns.spill_size, host.lacks_space)
-        workers = Workers(blocking, None if directory is None else directory / "bulk")
+        workers = Workers(blocking, None if directory is None else directory / "bulk", budget)
         instance = Instance(
             live=live,
             store=store,
@@ -115,6 +120,7 @@ class Incarnation:
             started_us=started_us,
             process_ids=ProcessIds(host.node, store.membership.incarnation),
             spill=spill,
+            budget=budget,
             workers=workers,
             upstreams=upstreams,
         )
@@ -122,10 +128,13 @@ class Incarnation:
         look_after_orphans(instance, store, Session)
         store.while_controller(partial(run_subscriptions, instance))
         saved = None if directory is None else directory / "vectors"
-        instance.vectors = VectorIndexes(catalog, blocking, clock, config.vectors, saved, host.lacks_space)
+        instance.vectors = vectors = VectorIndexes(catalog, blocking, clock, config.vectors, saved, host.lacks_space)
+        budget.users["transactions"] = lambda: store.coordinator.memory.used
+        budget.users["vectors"] = lambda: vectors.memory
+        budget.users["workers"] = lambda: workers.memory
         instance.renewer = renewer = Renewer(store, catalog, clock, enabled=config.sql.auto_analyze)
         if config.columns.enabled:
-            instance.columnar = _columnar(instance, store, workers, renewer, machine)
+            instance.columnar = _columnar(instance, config.columns, store, workers, renewer, machine)
         incarnation = cls(
             store,
             instance,

@@ -28,6 +28,7 @@ from shardforge.node.controller.supervisor import Founders, Supervisor
 from shardforge.node.incarnation import Incarnation
 from shardforge.node.keyring import Keyring
 from shardforge.node.leadership import hand_over
+from shardforge.node.memory import budget_of
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.stale_reads import StaleReads
 from shardforge.ports import Blocking, Clock, Upstreams
@@ -93,6 +94,7 @@ class Lifecycle:
         self.services = services
         self.incarnation: Incarnation | None = None
         """The present incarnation; None while this node joins."""
+        self.budget = budget_of(live.now)
         self.stale_reads = StaleReads(
             live,
             services,
@@ -103,6 +105,7 @@ class Lifecycle:
             started_us,
             peering.controller_node,
             sessions.end_sessions,
+            self.budget,
         )
         self._begin = partial(
             Incarnation.begin,
@@ -115,6 +118,7 @@ class Lifecycle:
             randomness,
             logs.set_level,
             started_us,
+            self.budget,
             machine,
         )
         self._live = live

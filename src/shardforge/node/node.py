@@ -39,6 +39,7 @@ from shardforge.node.membership.arrival import Arrival
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.node.membership.join import JOIN
 from shardforge.node.membership.own_address import OwnAddress
+from shardforge.node.memory import memory_metrics
 from shardforge.node.metrics import MetricValues, NodeMetrics
 from shardforge.node.monitoring import Monitoring
 from shardforge.node.public import cluster_of
@@ -369,6 +370,7 @@ class Node:
         stored = {} if self.store is None else self.store.metrics()
         return {
             **own,
+            **memory_metrics(self.lifecycle.budget),
             **self.lifecycle.stale_reads.metrics(),
             **stored,
             **replication_metrics(self.lifecycle.incarnation),

@@ -18,6 +18,7 @@ from shardforge.config.live import LiveConfig
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
+from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.services import ShardServices
 from shardforge.sql.catalog.stale import StaleCatalog, defaults_of
@@ -51,6 +52,7 @@ class StaleReads:
         started_us: int,
         controller: Callable[[], NodeId | None],
         end_sessions: Callable[[Instance, TransactionError], Awaitable[None]],
+        budget: Budget,
     ) -> None:
         """`controller` names the one that this node hears from. `end_sessions` ends the sessions of an instance."""
         self.instance: Instance | None = None
@@ -68,6 +70,7 @@ class StaleReads:
         self._started_us = started_us
         self._controller = controller
         self._end_sessions = end_sessions
+        self._budget = budget
         self._store: StaleStore | None = None
         self._catalog: StaleCatalog | None = None
         self._wanted = asyncio.Event()
@@ -202,5 +205,6 @@ class StaleReads:
             started_us=self._started_us,
             stale_store=store,
             standby=standby,
+            budget=self._budget,
             process_ids=ProcessIds(self._host.node, 0),
         )

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import cast
 
 from shardforge.config import Config
+from shardforge.config.memory import apportioned
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.shard.bootstrap import Lost, joined_shards, open_shards
@@ -27,7 +28,7 @@ logger = logging.getLogger("shardforge.store")
 
 def newest_cache_bytes(config: Config) -> int:
     """Memory of the newest-version caches of all shards together: half of storage.block_cache_size."""
-    return config.storage.block_cache_size // 2
+    return apportioned(config).storage.block_cache_size // 2
 
 
 def replica_options(config: Config) -> ReplicaOptions:
@@ -45,7 +46,7 @@ def replica_options(config: Config) -> ReplicaOptions:
 
 def files_on_disk(directory: DataDirectory, config: Config) -> FilesOf:
     """Opens shards in their folders, sharing cache and memtable memory."""
-    storage = config.storage
+    storage = apportioned(config).storage
     memory = SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size)
     compression = cast("Compression", storage.compression)  # the configuration checks the choice
     return lambda descriptor: DiskFiles(directory, descriptor.id, memory, compression)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from shardforge.config import Config
+from shardforge.config.memory import apportioned
 from shardforge.ids import META_SHARD
 from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.replica import Replica
@@ -37,6 +38,7 @@ class Store:
         self.oracle = services.oracle
         self.membership = membership
         self.snapshots = snapshots
+        sql = apportioned(config).sql
         self.coordinator = coordinator = Coordinator(
             services.client,
             services.oracle,
@@ -44,7 +46,7 @@ class Store:
             snapshots,
             services.leaders.waits,
             asynchronous=config.replication.async_replication,
-            memory=WriteMemory(config.sql.transaction_bytes, config.sql.stream_bytes),
+            memory=WriteMemory(sql.transaction_memory, min(sql.transaction_stream_size, sql.transaction_memory // 4)),
         )
         coordinator.frozen = self.host.frozen
         coordinator.watches = services.watches

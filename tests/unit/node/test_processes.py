@@ -41,13 +41,15 @@ def test_auto_is_half_of_the_cores() -> None:
 
 
 def test_memory_is_the_machines() -> None:
-    config = load(flags={("sql", "transaction_memory"): "400MB"})
+    config = load(flags={("cluster", "memory"): "16GB", ("sql", "transaction_memory"): "400MB"})
     each = divided(config, 4)
     assert each.storage.block_cache_size == 64 * MIB
     assert each.storage.write_buffer_size == 16 * MIB
     assert each.sql.transaction_memory == 100 * MIB
     assert each.sql.max_connections == config.sql.max_connections, "they count together"
-    assert each.vectors.memory == config.vectors.memory_bytes // 4
+    assert each.vectors.memory == 1024 * MIB
+    further = settings_of(each, 2, 5433, 5432)
+    assert each.cluster.memory + 3 * further.cluster.memory == config.cluster.memory
     assert divided(config, 64).sql.transaction_memory == 16 * MIB, "no less than may be set"
 
 

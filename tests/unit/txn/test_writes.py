@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from shardforge.config.memory import apportioned
 from shardforge.config.resources import memory_bytes
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.txn.writes import FREE_BYTES, GRANT_BYTES, WRITE_BYTES, WriteBuffer, WriteMemory
@@ -38,7 +39,7 @@ def test_the_smallest_limit_of_the_process_s_control_groups_counts(
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(f"{limit if isinstance(limit, str) else whole // limit}\n")
     assert memory_bytes(tmp_path / "membership", tmp_path / "cgroup") == whole // part
-    assert MEMORY.sql.transaction_bytes == memory_bytes() // 2
+    assert apportioned(MEMORY).sql.transaction_memory == memory_bytes() // 2
 
 
 def test_a_small_transaction_asks_nobody() -> None:

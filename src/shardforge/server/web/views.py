@@ -54,9 +54,11 @@ class Views:
         self._cluster = cluster
 
     async def overview(self, visitor: Visitor) -> Json:
-        """The status document, with the events."""
+        """The status document, with the events and the memory of the process that answers."""
         status = without_row_keys(await self._cluster.status())
-        return status | {"user": visitor.role.name, "now_us": self._sessions.clock.wall_us()}
+        budget = visitor.instance.budget
+        memory = {"limit": budget.limit, "users": budget.usage()}
+        return status | {"user": visitor.role.name, "now_us": self._sessions.clock.wall_us(), "memory": memory}
 
     async def rates(self, visitor: Visitor) -> Series:
         """The last hour."""

@@ -23,8 +23,11 @@ from typing import IO, TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 import msgspec
 
+from shardforge.config.resources import core_count
 from shardforge.errors import StorageError
 from shardforge.ports import Blocking
+from shardforge.scheduler.budget import Budget
+from shardforge.scheduler.heap import trim
 from shardforge.sql.bulk.messages import ColumnsRequest, EncodeRequest, LoadRequest, Request
 from shardforge.storage.files import NoSpaceError, failure
 
@@ -36,9 +39,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 IDLE_SECONDS: Final = 60.0
-CORES: Final = max(2, os.cpu_count() or 1)
+CORES: Final = max(2, core_count())
 WORKERS_MAX: Final = 2 * CORES
 """Jobs beyond that are refused, and done row by row."""
+WORKER_BYTES: Final = 192 << 20
+"""The memory that is reserved for each process."""
 _COMMAND: Final = "from shardforge.sql.bulk.workers import serve; serve()"
 _MEMORY: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system",
@@ -46,7 +51,7 @@ _MEMORY: Final = {
     "MALLOC_MMAP_THRESHOLD_": str(1 << 30),
     "MALLOC_TRIM_THRESHOLD_": str(1 << 30),
 }
-"""Memory is used again and not given back: fresh pages take a third of the time otherwise."""
+"""Within a job, memory is used again and not given back: fresh pages take a third of the time otherwise."""
 _LENGTH: Final = struct.Struct("<I")
 
 log = logging.getLogger("shardforge.bulk")
@@ -209,6 +214,7 @@ def serve() -> None:
                 found = None
             elif method == "end":
                 found = worker.end()  # type: ignore[func-returns-value]
+                trim()  # it may wait for a minute, while the node needs the memory
             else:
                 found = worker.call(method, arguments, None)
             answer = b"+" + msgspec.msgpack.encode(found)
@@ -264,25 +270,38 @@ class Work:
 class Workers:
     """The workers of a node."""
 
-    def __init__(self, blocking: Blocking, folder: Path | None) -> None:
+    def __init__(self, blocking: Blocking, folder: Path | None, budget: Budget) -> None:
         """`folder`: where files are made; None: work in place, and make them for engines in memory."""
         self.blocking = blocking
         self.in_place = folder is None
         self._folder = folder
+        self._budget = budget
         self._cleaned = False
         self._idle: list[Worker] = []
         self._count = 0
         self._warming = asyncio.Lock()
 
     @property
+    def memory(self) -> int:
+        """The bytes that are reserved for the processes."""
+        return 0 if self.in_place else (self._count + len(self._idle)) * WORKER_BYTES
+
+    @property
+    def _most(self) -> int:
+        """How many there is room for. One may always work: row by row, a load would need more memory than it."""
+        if self.in_place:
+            return WORKERS_MAX
+        return min(max((self.memory + self._budget.free) // WORKER_BYTES, 1), WORKERS_MAX)
+
+    @property
     def available(self) -> bool:
         """Whether another job can begin."""
-        return self._count < WORKERS_MAX
+        return self._count < self._most
 
     @property
     def spare(self) -> int:
         """How many one statement may have now: others find some too. In place it is the same on every machine."""
-        return min(2 if self.in_place else CORES, (WORKERS_MAX - self._count + 1) // 2)
+        return min(2 if self.in_place else CORES, max(self._most - self._count + 1, 0) // 2)
 
     async def take(self) -> Work:
         """A worker, and a folder for its files."""

@@ -228,7 +228,7 @@ def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cu
 
     settings: dict[str, Any] = {
         "threads": config.threads_used,
-        "memory_limit": f"{config.memory_bytes // 1024}KiB",
+        "memory_limit": f"{config.memory // 1024}KiB",
         "allow_unsigned_extensions": False,
         "autoinstall_known_extensions": False,
         "autoload_known_extensions": False,

@@ -46,7 +46,7 @@ class VectorIndexes:
         evaluation = EvalContext(settings=STORED_TEXT, session=None, clock=clock, random=Random(0))
         context = ExecContext(coordinator=catalog.coordinator, eval=evaluation)
         self._around = ReplicaContext(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
-        self._limit = config.memory_bytes
+        self._limit = config.memory
         self._indexes: dict[Definition, VectorIndex] = {}
         self._tidying: set[asyncio.Task[None]] = set()
         self._closed = False

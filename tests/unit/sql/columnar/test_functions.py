@@ -107,7 +107,7 @@ def calls() -> Iterator[tuple[str, int, tuple[Any, ...]]]:
 
 @pytest.fixture(scope="module")
 def database() -> Iterator[duckdb.DuckDBPyConnection]:
-    with connect(None, ColumnsConfig()) as made:
+    with connect(None, ColumnsConfig(memory=1 << 30)) as made:
         yield made
 
 

@@ -20,6 +20,8 @@ export function showOverview(status) {
   $("#nodes .cards").classList.toggle("many", status.shards.length > NUMBERED_SHARDS_MAX);
   showRows($("#nodes .cards"), status.nodes, (node) => node.id, newCard, (card, node) => showNode(card, node, status));
   showChanges(status);
+  const users = Object.entries(status.memory.users).map(([user, size]) => `${user} ${bytes(size)}`);
+  setText($("#memory"), `This process has ${bytes(status.memory.limit)} of memory. Held or reserved: ${users.join(" · ")}`);
   const events = status.events.map((event, place) => ({ ...event, place })).reverse();
   showRows(
     $("#events .rows"),

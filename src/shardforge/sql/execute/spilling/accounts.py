@@ -104,7 +104,9 @@ class Account:
 
     def hold(self, rows: Sequence[Any]) -> None:
         """Keep rows that cannot go to disk. It may wait. Raises: 53200."""
-        if rows:
+        if len(rows) == 1 and not self._size:  # one value of any size has to be possible, and it is here already
+            self.keep_bytes(size_of_rows(rows))
+        elif rows:
             self.hold_bytes(size_of_rows(rows))
 
     def hold_bytes(self, size: int) -> None:

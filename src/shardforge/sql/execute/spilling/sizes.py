@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from decimal import Decimal
 from itertools import islice
 from sys import getsizeof
 from typing import Any, Final
@@ -62,7 +63,7 @@ def _size_of_scalar(value: Any) -> int:
         return NUMBER_BYTES
     if isinstance(value, bytes):
         return HEADER_BYTES + len(value)
-    return -1
+    return getsizeof(value) if type(value) is Decimal else -1
 
 
 def _size_of_nested(outermost: Any) -> int:

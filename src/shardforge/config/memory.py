@@ -1,0 +1,38 @@
+"""How a node's one limit of memory is divided. A size that is set stays as it is, and a size of 0 gets its share."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from shardforge.config.resources import memory_bytes
+from shardforge.config.sections import Config
+from shardforge.config.values import MIB
+
+CACHE_MAX: Final = 256 * MIB
+WRITE_BUFFER_MAX: Final = 64 * MIB
+PROGRAM_BYTES: Final = 128 * MIB
+"""A node at rest, with some connections."""
+
+
+def apportioned(config: Config) -> Config:
+    """The configuration in which no size of memory is 0."""
+    limit = config.cluster.memory or memory_bytes()
+    storage, sql, columns, vectors = config.storage, config.sql, config.columns, config.vectors
+    return replace(
+        config,
+        cluster=replace(config.cluster, memory=limit),
+        storage=replace(
+            storage,
+            block_cache_size=storage.block_cache_size or min(limit // 8, CACHE_MAX),
+            write_buffer_size=storage.write_buffer_size or min(limit // 32, WRITE_BUFFER_MAX),
+        ),
+        sql=replace(sql, transaction_memory=sql.transaction_memory or limit // 2),
+        columns=replace(columns, memory=columns.memory or limit // 4),
+        vectors=replace(vectors, memory=vectors.memory or limit // 4),
+    )
+
+
+def overhead_of(limit: int) -> int:
+    """The memory that nobody counts: the program, its libraries, and what the allocator cannot use again."""
+    return PROGRAM_BYTES + limit // 8

@@ -1,0 +1,30 @@
+"""Makes a node's budget of memory, and tells who has how much of it."""
+
+from __future__ import annotations
+
+from shardforge.config import Config
+from shardforge.config.memory import apportioned, overhead_of
+from shardforge.scheduler.budget import Budget
+from shardforge.telemetry.counters import Labelled
+
+
+def budget_of(config: Config) -> Budget:
+    """The budget of a process. Each incarnation adds the users that belong to it."""
+    config = apportioned(config)
+    limit, storage = config.cluster.memory, config.storage
+    budget = Budget(limit)
+    budget.users["program"] = lambda: overhead_of(limit)
+    budget.users["caches"] = lambda: storage.block_cache_size + storage.write_buffer_size
+    return budget
+
+
+def is_busy(budget: Budget) -> bool:
+    """Whether large statements or transactions are under way."""
+    usage = budget.usage()
+    return usage["statements"] + usage.get("transactions", 0) > 0
+
+
+def memory_metrics(budget: Budget) -> dict[str, int | Labelled]:
+    """Metrics for monitoring."""
+    used: dict[tuple[str, ...], float] = {(user,): size for user, size in budget.usage().items()}
+    return {"memory_limit_bytes": budget.limit, "memory_bytes": Labelled(("user",), used)}

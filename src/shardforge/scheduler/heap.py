@@ -1,0 +1,59 @@
+"""Gives freed memory back to the system. By itself glibc returns only what lies at the very end of a heap."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+LOOK_SECONDS: Final = 3.0
+GROWTH_BYTES: Final = 32 << 20
+TRIMS: Final = 3
+"""Large work is freed little by little, so one trim would come too soon."""
+
+
+def trim() -> None:
+    """Return the heap's free pages. It blocks. Other C libraries have no such call, and need none."""
+    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if malloc_trim is not None:
+        malloc_trim(0)
+
+
+def resident_bytes() -> int:
+    """This process's memory that belongs to no file; 0 where the system does not tell."""
+    try:
+        _, resident, shared, *_ = Path("/proc/self/statm").read_text(encoding="ascii").split()
+    except OSError:
+        return 0
+    return (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE")
+
+
+class Trims:
+    """Decides when to trim. Amid large work the pages would be needed again at once, so it waits unless it must not."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._least = limit
+        self._owed = 0
+
+    def is_due(self, resident: int, *, busy: bool) -> bool:
+        """`busy`: statements or transactions hold much memory."""
+        self._least = min(self._least, resident)
+        if busy or resident > self._least + GROWTH_BYTES:
+            self._least, self._owed = resident, TRIMS
+        if not self._owed or (busy and resident < self._limit // 2):
+            return False
+        self._owed -= 1
+        return True
+
+
+async def keep_trimmed(limit: int, is_busy: Callable[[], bool]) -> None:
+    """Trim whenever it is due, until cancelled."""
+    trims = Trims(limit)
+    while True:
+        await asyncio.sleep(LOOK_SECONDS)
+        if trims.is_due(resident_bytes(), busy=is_busy()):
+            await asyncio.to_thread(trim)
