@@ -19,6 +19,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, TypeVar
+from urllib.parse import quote
 
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
@@ -64,6 +65,14 @@ class Cluster:
             f"host={hosts} port={ports} user=shardforge dbname=shardforge connect_timeout=5"
             " target_session_attrs=read-write"
         )
+
+    def url(self, database: str = "shardforge") -> str:
+        """A URL with every node, which SQLAlchemy, asyncpg and psycopg take."""
+        # SQLAlchemy takes several hosts only as parameters, and asyncpg knows no connect_timeout.
+        hosts = ",".join("127.0.0.1" for _ in self._ports)
+        ports = ",".join(map(str, self._ports.values()))
+        path = quote(database, safe="")
+        return f"postgresql://shardforge@/{path}?host={hosts}&port={ports}&target_session_attrs=read-write"
 
     def node_dsn(self, node: int) -> str:
         """A connection string with one node."""

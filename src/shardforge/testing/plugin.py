@@ -1,7 +1,7 @@
 """A pytest plugin: `-p shardforge.testing.plugin`, or `pytest_plugins = ["shardforge.testing.plugin"]`.
 
 `shardforge_cluster` is one cluster of three nodes for the whole test run; `shardforge_db` is the connection string of a
-database that is made for one test and dropped after it.
+database that is made for one test and dropped after it. `shardforge_url` is the URL of the same database.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
 from shardforge.testing.cluster import Cluster, cluster
 
@@ -19,17 +20,26 @@ _numbers = itertools.count(1)
 
 @pytest.fixture(scope="session")
 def shardforge_cluster() -> Iterator[Cluster]:
-    """A cluster of three nodes."""
+    """A fixture: one cluster of three nodes for the whole run."""
     with cluster(nodes=3) as made:
         yield made
 
 
 @pytest.fixture
 def shardforge_db(shardforge_cluster: Cluster) -> Iterator[str]:
-    """The connection string of a fresh database."""
+    """A fixture: libpq's connection string of a fresh database. After the test, its sessions end and it is dropped."""
     name = f"test_{next(_numbers)}"
     with psycopg.connect(shardforge_cluster.dsn, autocommit=True) as connection:
         connection.execute(f"CREATE DATABASE {name}".encode())
     yield shardforge_cluster.dsn.replace("dbname=shardforge", f"dbname={name}")
     with psycopg.connect(shardforge_cluster.dsn, autocommit=True) as connection:
+        # A pool would replace the connections that it loses.
+        connection.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false".encode())
+        connection.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s", [name])
         connection.execute(f"DROP DATABASE {name}".encode())
+
+
+@pytest.fixture
+def shardforge_url(shardforge_cluster: Cluster, shardforge_db: str) -> str:
+    """A fixture: the URL of the database of `shardforge_db`."""
+    return shardforge_cluster.url(str(conninfo_to_dict(shardforge_db)["dbname"]))

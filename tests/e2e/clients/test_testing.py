@@ -16,6 +16,7 @@ import pytest
 
 from shardforge.node import Node
 from shardforge.testing import Cluster, cluster
+from tests.e2e.pages import blocks
 
 pytestmark = pytest.mark.e2e
 
@@ -182,10 +183,17 @@ def test_a_partition_is_survived_by_the_majority_and_declared_by_the_minority(
 
 PLUGIN_TEST = """
 import psycopg
+import pytest
+from django.conf import settings
+from django.db.utils import ConnectionHandler
+from psycopg.conninfo import conninfo_to_dict
+from sqlalchemy.ext.asyncio import create_async_engine
 
 pytest_plugins = ["shardforge.testing.plugin"]
+kept = []
 
 def test_one(shardforge_db):
+    assert shardforge_db.startswith("host=")
     with psycopg.connect(shardforge_db) as connection:
         connection.execute("CREATE TABLE t (a int)")
 
@@ -193,11 +201,93 @@ def test_another(shardforge_db, shardforge_cluster):
     assert len(shardforge_cluster.nodes) == 3
     with psycopg.connect(shardforge_db) as connection:
         assert connection.execute("SELECT to_regclass('t')").fetchone() == (None,)
+
+def test_all_libraries_reach_one_database_and_stay_connected(shardforge_url, shardforge_db, shardforge_cluster):
+    with psycopg.connect(shardforge_db) as connection:
+        connection.execute("CREATE TABLE t (a int)")
+    for driver in ("psycopg", "psycopg2"):
+        kept.append(engine := sqlalchemy.create_engine(shardforge_url.replace(":", f"+{driver}:", 1)))
+        with engine.begin() as connection:
+            connection.exec_driver_sql("INSERT INTO t VALUES (1)")
+
+    async def insert():
+        kept.append(pool := await asyncpg.create_pool(shardforge_url, min_size=2))
+        await pool.execute("INSERT INTO t VALUES (1)")
+        kept.append(engine := create_async_engine(shardforge_url.replace(":", "+asyncpg:", 1)))
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql("INSERT INTO t VALUES (1)")
+
+    kept.append(loop := asyncio.new_event_loop())
+    loop.run_until_complete(insert())
+    settings.configure()
+    url = conninfo_to_dict(shardforge_url)
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": url.pop("dbname"), "OPTIONS": url}
+    kept.append(cursor := ConnectionHandler({"default": database})["default"].cursor())
+    cursor.execute("SELECT count(*) FROM t")
+    assert cursor.fetchone() == (4,)
+    for node in shardforge_cluster.nodes:
+        kept.append(unfinished := psycopg.connect(shardforge_cluster.node_dsn(node), dbname=database["NAME"]))
+        unfinished.execute("INSERT INTO t VALUES (2)")
+
+def test_a_pool_connects_again_at_the_last_moment(monkeypatch, shardforge_url):
+    execute = psycopg.Connection.execute
+
+    def connect_before_the_drop(connection, statement, *others):
+        if "DROP DATABASE" in str(statement):
+            with pytest.raises(psycopg.OperationalError, match="not currently accepting"):
+                kept.append(psycopg.connect(shardforge_url))
+        return execute(connection, statement, *others)
+
+    monkeypatch.setattr(psycopg.Connection, "execute", connect_before_the_drop)
+
+def test_the_url_outlives_a_node(shardforge_url, shardforge_cluster):
+    shardforge_cluster.stop(1)
+    test_with_sqlalchemy(shardforge_url)
+    test_with_asyncpg(shardforge_url)
+
+def test_no_database_is_left(shardforge_cluster):
+    with psycopg.connect(shardforge_cluster.url()) as connection:
+        assert not connection.execute("SELECT datname FROM pg_database WHERE datname LIKE 'test%'").fetchall()
 """
 
 
-def test_the_plugin_gives_a_fresh_database_to_each_test(tmp_path: Path) -> None:
-    (tmp_path / "test_user.py").write_text(PLUGIN_TEST)
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", str(tmp_path)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert "2 passed" in done.stdout, done.stdout + done.stderr
+def run_python(folder: Path, *arguments: str) -> str:
+    """What a user's program prints. It must succeed."""
+    command = [sys.executable, *arguments]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=300, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def test_the_plugin_gives_each_library_a_fresh_database_and_drops_it_beside_open_pools(tmp_path: Path) -> None:
+    [printed] = blocks("python.md", "python", "With pytest")
+    (tmp_path / "test_user.py").write_text(printed + PLUGIN_TEST)
+    assert "8 passed" in run_python(tmp_path, "-m", "pytest", "-q", "-p", "no:cacheprovider")
+
+
+DJANGO_SETTINGS = """
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "HOST": "/nowhere"}}
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
+TEST_RUNNER = "runner.Runner"
+"""
+DJANGO_TEST = """
+from django.contrib.auth.models import Group
+from django.test import TestCase, TransactionTestCase
+
+class Groups:
+    def test_begins_empty(self):
+        Group.objects.create(name="staff")
+        self.assertEqual(Group.objects.count(), 1)
+
+    test_begins_empty_again = test_begins_empty
+
+class RolledBack(Groups, TestCase): ...
+class Flushed(Groups, TransactionTestCase): ...
+"""
+
+
+def test_the_manuals_runner_gives_djangos_tests_a_database(tmp_path: Path) -> None:
+    (tmp_path / "runner.py").write_text(blocks("python.md", "python", "With Django")[0])
+    (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
+    (tmp_path / "test_groups.py").write_text(DJANGO_TEST)
+    assert "Ran 4 tests" in run_python(tmp_path, "-m", "django", "test", "--settings", "settings")
