@@ -5,13 +5,14 @@
 PYTHON  ?= $(shell python3 fastest_python.py || echo python3)
 PLAIN   := .venv
 FAST    := .venv-compiled
+DOCS    := .venv-docs
 BIN     := $(PLAIN)/bin
 READY   := $(PLAIN)/.ready
 PIP     := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 UV      := $(BIN)/uv pip install --quiet
 # uv takes a fifth of pip's time. It does not read pip's settings, so pip steps in where only a mirror can be reached.
 install  = $(UV) --python $(PLAIN) $(2) --require-hashes -r $(1) || $(PIP) --require-hashes -r $(1)
-LOCK    := $(BIN)/pip-compile pyproject.toml --quiet --generate-hashes --allow-unsafe --strip-extras --no-header \
+LOCK    := $(BIN)/pip-compile --quiet --generate-hashes --allow-unsafe --strip-extras --no-header \
   --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 RUNS    := $(if $(filter plain,$(BUILD)),$(PLAIN),$(FAST))
 TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
@@ -24,7 +25,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz docs reference proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} $(RUNS)/bin/shardforge start
@@ -88,8 +89,8 @@ upgrade-test: $(READY) $(RUNS)/.ready  ## three real nodes of the last release a
 check: lint types layers
 
 lint: $(READY)
-	$(BIN)/ruff format --check src tests bench *.py
-	$(BIN)/ruff check src tests bench *.py
+	$(BIN)/ruff format --check src tests bench docs/site *.py
+	$(BIN)/ruff check src tests bench docs/site *.py
 
 types: $(READY)
 	$(BIN)/mypy
@@ -181,14 +182,27 @@ clock-soak: $(READY) $(TESTED)/.ready  ## a thousand seeds with clocks that jump
 fuzz: $(READY) $(TESTED)/.ready  ## more examples for the parsers of bytes
 	HYPOTHESIS_PROFILE=soak $(PYTEST) tests/property tests/e2e/clients/test_wire_fuzz.py
 
+docs: $(DOCS)/.ready  ## the manual as a site with search, in build/site; fails on a broken link or anchor
+	rm -rf build/site build/doctrees
+	$(DOCS)/bin/sphinx-build --quiet --fail-on-warning --conf-dir docs/site --doctree-dir build/doctrees . build/site
+
+$(DOCS)/.ready: requirements-docs.lock
+	$(PYTHON) -m venv --clear $(DOCS)
+	$(DOCS)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
+	touch $@
+
+reference: $(READY)  ## after a change of a command, or of the Python API
+	$(BIN)/python -m docs.site.reference
+
 proto: $(READY)  ## after a change of proto/database.proto
 	$(BIN)/python -m grpc_tools.protoc --proto_path=shardforge/v1=proto --python_out=src --pyi_out=src \
 	  --grpc_python_out=src shardforge/v1/database.proto
 
 lock: $(READY)  ## after a change of dependencies
-	$(LOCK) --extra build --extra dev --output-file requirements.lock
+	$(LOCK) pyproject.toml --extra build --extra dev --output-file requirements.lock
 	cp requirements.lock requirements-run.lock  # so that both pin the same versions
-	$(LOCK) --extra build --output-file requirements-run.lock
+	$(LOCK) pyproject.toml --extra build --output-file requirements-run.lock
+	$(LOCK) docs/site/requirements.in --output-file requirements-docs.lock
 
 clean:
-	rm -rf $(PLAIN) $(FAST) build .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(PLAIN) $(FAST) $(DOCS) build .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

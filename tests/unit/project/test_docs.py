@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import typer
 
+from docs.site import reference
 from shardforge import __version__
 from shardforge.cli.main import app
 from shardforge.cluster import links
@@ -185,8 +186,19 @@ def test_commands_exist(document: Path) -> None:
             assert set(re.findall(r"--[\w-]+", ran[2])) <= options, line
 
 
+@pytest.mark.parametrize("page", reference.PAGES)
+def test_the_references_say_what_the_code_says(page: str) -> None:
+    assert read("docs", page) == reference.PAGES[page](), "run `make reference`"
+
+
+def test_the_lock_of_the_site_has_hashes_and_names_no_host() -> None:
+    lock = read("requirements-docs.lock")
+    assert "--hash=sha256:" in lock
+    assert "://" not in lock
+
+
 def test_every_command_is_documented() -> None:
-    text = " ".join(d.read_text(encoding="utf-8") for d in DOCUMENTS)
+    text = " ".join(d.read_text(encoding="utf-8") for d in DOCUMENTS if d.name not in reference.PAGES)
     for name in command([]).commands:
         assert f"shardforge {name}" in text, name
 

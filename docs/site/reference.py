@@ -1,0 +1,150 @@
+"""Writes the references of the commands and of the Python API from the code: `make reference`."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import pkgutil
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import typer
+
+import shardforge.client
+from shardforge.cli.main import app
+
+MADE = "<!-- `make reference` writes this page from the code. Change the code, not the page. -->"
+SHARED = "Server"
+"""The panel of `--help` with the options that all commands for a running cluster have."""
+
+API = {
+    "shardforge": ["connect"],
+    "shardforge.client": sorted(shardforge.client.__all__, key=lambda name: (name[0].isupper(), name != "Client")),
+    "shardforge.errors": [
+        "DatabaseError",
+        "QueryError",
+        "TransactionError",
+        "NetworkError",
+        "ConsensusError",
+        "StorageError",
+        "Reaction",
+    ],
+    "shardforge.testing": ["cluster", "Cluster"],
+    "shardforge.testing.plugin": ["shardforge_cluster", "shardforge_db", "shardforge_url"],
+}
+WIDTH = 88
+
+
+def _prose(text: str | None) -> str:
+    """A docstring as Markdown. Only its indented examples keep their lines."""
+    paragraphs = inspect.cleandoc(text or "").split("\n\n")
+    return "\n\n".join(
+        f"```python\n{inspect.cleandoc(chr(10) + one)}\n```" if one.startswith(("    ", "with ")) else _line(one)
+        for one in paragraphs
+    )
+
+
+def _line(text: str) -> str:
+    """Text on one line, in which nothing outside code is taken for HTML or emphasis."""
+    return re.sub(r"(`[^`]*`)|([<*])", lambda found: found[1] or "\\" + found[2], " ".join(text.split()))
+
+
+def _commands(group: Any, name: str) -> Iterator[tuple[str, Any]]:
+    for word, command in sorted(group.commands.items()):
+        if hasattr(command, "commands"):
+            yield from _commands(command, f"{name} {word}")
+        elif not command.hidden:
+            yield f"{name} {word}", command
+
+
+def _table(parameters: list[Any]) -> str:
+    rows = ["| Parameter | Meaning |", "|---|---|"]
+    for one in parameters:
+        meaning = _line(one.help or "")
+        if one.param_type_name == "argument":
+            names = f"`{one.name.upper()}`"
+        else:
+            value = "" if one.is_flag else " VALUE"
+            names = ", ".join(f"`{option}{value}`" for option in (*one.opts, *one.secondary_opts))
+        if one.required:
+            meaning += " Required."
+        elif one.default is not None and one.default is not False and one.default != "":
+            meaning += f" Default: `{one.default}`."
+        if (one.multiple or one.nargs == -1) and "repeated" not in meaning:
+            meaning += " May be repeated."
+        rows.append("| {} | {} |".format(names, meaning.strip().replace("|", "\\|")))
+    return "\n".join(rows)
+
+
+def commands() -> str:
+    """The page of the commands."""
+    parts = ["# Commands", MADE, "This page lists every command with its parameters. `--help` prints the same."]
+    shared: list[Any] = []
+    for name, command in _commands(typer.main.get_command(app), "shardforge"):
+        shown = [one for one in command.params if not one.hidden]
+        own = [one for one in shown if one.rich_help_panel != SHARED]
+        parts += [f"## {name}", _prose(command.help)]
+        if own:
+            parts.append(_table(own))
+        if own != shown:
+            shared = [one for one in shown if one not in own]
+            parts.append("It takes the [options that name a server](#options-that-name-a-server).")
+    return "\n\n".join([*parts, "## Options that name a server", _table(shared)]) + "\n"
+
+
+def _signature(function: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
+    decorators = [name for name in map(ast.unparse, function.decorator_list) if name in ("property", "contextmanager")]
+    head = "".join(f"@{name}\n" for name in decorators)
+    name = f"{'async ' * isinstance(function, ast.AsyncFunctionDef)}def {function.name}"
+    parameters, result = ast.unparse(function.args), f" -> {ast.unparse(function.returns)}" if function.returns else ""
+    parameters = parameters.replace("=", " = ")
+    if len(name + parameters + result) > WIDTH:
+        parameters = "".join(f"\n    {one}," for one in re.split(r", (?![^\[]*\])", parameters)) + "\n"
+    return f"```python\n{head}{name}({parameters}){result}\n```"
+
+
+def _is_public(member: ast.stmt) -> bool:
+    return isinstance(member, ast.FunctionDef | ast.AsyncFunctionDef) and not member.name.startswith("_")
+
+
+def _definition(module: str, name: str) -> Iterator[str]:
+    """The source is read, because it has the annotations as they were written, with any version of Python."""
+    thing = inspect.unwrap(pkgutil.resolve_name(f"{module}:{name}"))
+    yield f"### {name}"
+    if not (inspect.isclass(thing) or inspect.isfunction(thing)):
+        yield f"```python\n{name} = {str(thing).replace('collections.abc.', '')}\n```"
+        return
+    [node] = ast.parse(inspect.getsource(thing)).body
+    if isinstance(node, ast.FunctionDef):
+        yield from (_signature(node), _prose(ast.get_docstring(node)))
+        return
+    assert isinstance(node, ast.ClassDef)
+    bases = f"({', '.join(map(ast.unparse, node.bases))})" if node.bases else ""
+    fields = [f"\n    {ast.unparse(one)}" for one in node.body if isinstance(one, ast.Assign | ast.AnnAssign)]
+    yield f"```python\nclass {name}{bases}{':' * bool(fields)}{''.join(fields)}\n```"
+    yield _prose(ast.get_docstring(node))
+    for method in filter(_is_public, node.body):
+        yield from (f"#### {name}.{method.name}", _signature(method), _prose(ast.get_docstring(method)))
+
+
+def api() -> str:
+    """The page of the Python API."""
+    parts = [
+        "# Python API",
+        MADE,
+        "This page lists the functions and classes. [Python](python.md) shows how to use them.",
+    ]
+    for module, names in API.items():
+        parts.append(f"## {module}")
+        for name in names:
+            parts += _definition(module, name)
+    return "\n\n".join(filter(None, parts)) + "\n"
+
+
+PAGES = {"commands.md": commands, "api.md": api}
+
+if __name__ == "__main__":
+    for page, write in PAGES.items():
+        (Path(__file__).parents[1] / page).write_text(write(), encoding="utf-8")
