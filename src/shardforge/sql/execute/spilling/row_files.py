@@ -1,11 +1,12 @@
 """Rows that do not fit into memory: in the order in which they came, or divided by a key.
 
-They are pickled a block at a time. All of this is for one statement of one process; nothing else ever reads it.
+They are pickled a block at a time. All of this is for one session of one process; nothing else ever reads it.
 """
 
 from __future__ import annotations
 
 import pickle
+from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from itertools import chain
@@ -14,12 +15,12 @@ from typing import Any, Final
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, free_later, yield_point
 from shardforge.sql.execute.context import Account
-from shardforge.sql.execute.spilling.sizes import size_of
+from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import Piece, SpillFile
 
 BLOCK_ROWS: Final = 1024
 BLOCK_BYTES: Final = 256 * 1024
-"""Rows of a block take about so much memory, at most."""
+"""Rows of a block take about so much memory, unless one alone takes more."""
 PART_BYTES: Final = 32 * 1024
 """The same where many files are written at once."""
 READ_BYTES: Final = 512 * 1024
@@ -32,39 +33,51 @@ PARTS: Final = 64
 class RowFile:
     """Rows in the order in which they were added. They can be read any number of times."""
 
-    __slots__ = ("_block_bytes", "_file", "_pieces", "_waiting", "count", "room")
+    __slots__ = ("_block_bytes", "_file", "_pieces", "_size", "_starts", "_waiting", "count")
 
     def __init__(self, file: SpillFile, block_bytes: int = BLOCK_BYTES) -> None:
         self._file = file
         self._block_bytes = block_bytes
         self._pieces: list[Piece] = []
+        self._starts = [0]
+        """The number of the first row of each block. The rows that wait are the last block."""
         self._waiting: list[Any] = []
-        self.room = 0
-        """Rows of each block but the last."""
+        self._size = 0
+        """The memory of the rows that wait."""
         self.count = 0
 
     def add(self, rows: Sequence[Any]) -> None:
         """Add rows at the end."""
         self._waiting += rows
+        self._size += size_of_rows(rows)
         self.count += len(rows)
-        if not self.room and rows:
-            self.room = min(max(self._block_bytes // size_of(rows[0]), 1), BLOCK_ROWS)
-        if len(self._waiting) >= self.room:
-            self._write()
-
-    def _write(self) -> None:
-        rows, room = self._waiting, self.room
-        full = len(rows) - len(rows) % room
-        for start in range(0, full, room):
-            self._pieces.append(self._file.write(pickle.dumps(rows[start : start + room], pickle.HIGHEST_PROTOCOL)))
-            yield_point()
-        self._waiting = rows[full:]
+        if self._size >= self._block_bytes or len(self._waiting) >= BLOCK_ROWS:
+            self.finish()
 
     def finish(self) -> None:
-        """No more rows will come: write the last ones too."""
-        if self._waiting:
-            self._pieces.append(self._file.write(pickle.dumps(self._waiting, pickle.HIGHEST_PROTOCOL)))
-            self._waiting = []
+        """Write the rows that wait for more."""
+        rows, size = self._waiting, self._size
+        if rows:
+            self._waiting, self._size = [], 0
+            self._write(rows, max(round(size / self._block_bytes), -(-len(rows) // BLOCK_ROWS)))
+
+    def _write(self, rows: list[Any], blocks: int) -> None:
+        """Write rows as so many blocks. A block in which the wide rows have met is divided again."""
+        room = -(-len(rows) // blocks)
+        for start in range(0, len(rows), room):
+            block = rows[start : start + room]
+            data = pickle.dumps(block, pickle.HIGHEST_PROTOCOL)
+            if len(data) > 2 * self._block_bytes and len(block) > 1:
+                self._write(block, len(data) // self._block_bytes)
+            else:
+                self._pieces.append(self._file.write(data))
+                self._starts.append(self._starts[-1] + len(block))
+            yield_point()
+
+    def locate(self, number: int) -> tuple[int, int]:
+        """The block that has the row with this number, and the number of its first row."""
+        block = bisect_right(self._starts, number) - 1
+        return block, self._starts[block]
 
     def block(self, number: int) -> list[Any]:
         """The rows of one block."""
@@ -75,9 +88,12 @@ class RowFile:
         return rows
 
     def __iter__(self) -> Iterator[list[Any]]:
-        together = max(READ_BYTES // self._block_bytes, 1)
-        for start in range(0, len(self._pieces), together):
-            for data in self._file.read(self._pieces[start : start + together]):
+        together, start = max(READ_BYTES // self._block_bytes, 1), 0
+        while pieces := self._pieces[start : start + together]:
+            while len(pieces) > 1 and sum(piece.size for piece in pieces) > 2 * READ_BYTES:
+                del pieces[len(pieces) // 2 :]
+            start += len(pieces)
+            for data in self._file.read(pieces):
                 yield pickle.loads(data)
                 yield_point()
         if self._waiting:
@@ -118,6 +134,8 @@ class KeptRows:
     def __init__(self, account: Account | None) -> None:
         self._account = account
         self._batches: list[list[Any]] = []
+        self._ends: list[int] = []
+        """The number of rows up to the end of each batch."""
         self.file: RowFile | None = None
         """Where they are if they do not fit into memory."""
         self.count = 0
@@ -129,7 +147,7 @@ class KeptRows:
         if self.count > BLOCK_ROWS and self._batches:
             # A copy, because an iterator may still go over the list.
             free_later(self._batches.copy(), weight=self.count // len(self._batches))
-        self._batches = []
+        self._batches, self._ends = [], []
 
     def add(self, rows: list[Any]) -> None:
         """Add rows at the end."""
@@ -138,6 +156,7 @@ class KeptRows:
             self.file.add(rows)
             return
         self._batches.append(rows)
+        self._ends.append(self.count)
         if self._account is not None and not self._account.keep(rows):
             self.file = RowFile(self._account.file())
             for batch in self._batches:
@@ -147,6 +166,14 @@ class KeptRows:
 
     def __iter__(self) -> Iterator[list[Any]]:
         return iter(self._batches if self.file is None else self.file)
+
+    def block_at(self, number: int) -> tuple[int, list[Any]]:
+        """Some rows around the one with this number, behind the number of their first."""
+        if self.file is not None:
+            block, first = self.file.locate(number)
+            return first, self.file.block(block)
+        block = bisect_right(self._ends, number)
+        return self._ends[block] - len(self._batches[block]), self._batches[block]
 
     def as_sequence(self) -> Sequence[Any]:
         """The rows by their numbers."""
@@ -174,10 +201,10 @@ class _Numbered(Sequence[Any]):
     def __getitem__(self, at: Any) -> Any:
         if isinstance(at, slice):
             return [self[number] for number in range(*at.indices(len(self)))]
-        number, place = divmod(at, self._file.room)
+        number, first = self._file.locate(at)
         rows = self._known.get(number)
         if rows is None:
             rows = self._known[number] = self._file.block(number)
             if len(self._known) > BLOCKS_KEPT:
                 self._known.popitem(last=False)
-        return rows[place]
+        return rows[at - first]
