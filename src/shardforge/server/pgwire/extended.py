@@ -21,6 +21,7 @@ from shardforge.server.pgwire.rows import Shape
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.reshaping import ReshapedError
+from shardforge.sql.execute.spilling.held_rows import batches_of
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.session.commands.dispatch import check_failed_block, result_columns, returns_others
@@ -234,7 +235,7 @@ class Extended:
         columns = () if prepared is None else prepared.columns or ()
         text = "" if prepared is None else prepared.text
         source = RowSource(columns, later(partial(self._run, name, portal, outcome)))
-        return Cursor(name, source, scroll=False, hold=False, statement=text)
+        return Cursor(name, source, self.session.account, scroll=False, hold=False, statement=text)
 
     async def _run(self, name: str, portal: Portal, outcome: Outcome | None) -> Outcome:
         """Run the portal when its first rows are fetched, by whomever, unless it has run."""
@@ -443,7 +444,8 @@ class Extended:
                 wanted = min(PORTION_ROWS, rows_max - sent)
             rows = await cursor.forward(wanted)
             sent += len(rows)
-            await self.output.rows(rows, cursor.columns, portal.formats)
+            for batch in batches_of(rows):
+                await self.output.rows(batch, cursor.columns, portal.formats)
             if len(rows) < wanted:
                 self.output.complete(self._tag(portal, sent))
                 return

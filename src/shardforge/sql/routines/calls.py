@@ -54,7 +54,7 @@ DEPTH_MAX: Final = 1000
 CONTEXT_MAX: Final = 10_000
 """Characters of an error's context."""
 BODIES_MAX: Final = 500
-MakeCursor = Callable[[str, Any, bool], Any]
+MakeCursor = Callable[[str, Any, bool, Any], Any]
 
 
 class Bodies:

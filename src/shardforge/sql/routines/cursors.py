@@ -10,6 +10,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.execute.context import AS_FETCHED
+from shardforge.sql.execute.spilling.held_rows import let_go
 from shardforge.sql.routines import syntax
 from shardforge.sql.routines.assignment import store
 from shardforge.sql.routines.fragments import Rows, rows_of, value_of
@@ -46,8 +47,9 @@ async def do_open(frame: Frame, statement: syntax.Open) -> None:
     source = statement.source
     rows = await rows_of_bound(frame, source) if isinstance(source, syntax.CursorCall) else await _rows(frame, source)
     if not rows.columns:
+        let_go(rows.rows)
         raise QueryError("cannot open a cursor for a statement that returns no rows", "42P11")
-    host.cursors[name] = host.routines.make_cursor(name, rows, statement.scroll)
+    host.cursors[name] = host.routines.make_cursor(name, rows, statement.scroll, host.account)
     frame.values[statement.slot] = name
 
 
@@ -62,7 +64,7 @@ def _cursor(frame: Frame, slot: int) -> Any:
 
 
 async def fetch(frame: Frame, statement: syntax.Fetch) -> Rows:
-    """The rows that a FETCH takes, or that a MOVE passes."""
+    """How many rows a FETCH takes or a MOVE passes, and the first row of a FETCH."""
     cursor = _cursor(frame, statement.slot)
     count: int | None = 1
     if statement.count is not None:
@@ -78,9 +80,14 @@ async def fetch(frame: Frame, statement: syntax.Fetch) -> Rows:
         rows = await cursor.relative(count)
     elif word in ("prior", "backward"):
         rows = await cursor.backward(count)
+    elif statement.into is None:
+        return Rows(cursor.columns, [], await cursor.skip(count))
     else:
         rows = await cursor.forward(count)
-    return Rows(cursor.columns, rows, len(rows))
+    try:
+        return Rows(cursor.columns, [rows[0]] if rows else [], len(rows))
+    finally:
+        let_go(rows)
 
 
 async def do_close(frame: Frame, statement: syntax.Close) -> None:

@@ -71,7 +71,8 @@ class Rows:
     """The result of a statement. `count`: how many rows it returned or changed."""
 
     columns: tuple[OutputColumn, ...]
-    rows: list[Any]
+    rows: Sequence[Any]
+    """They may be `HeldRows`, so `let_go` is due unless a query was asked for its first rows."""
     count: int
     later: AsyncIterator[list[Any]] | None = None
     """In place of `rows`, where they are wanted AS_FETCHED and fetching has side effects. It has to be closed."""

@@ -191,7 +191,7 @@ async def _for_rows(frame: Frame, statement: syntax.ForRows) -> Signal:
     if rows.later is None and not name:
         return await _each(frame, statement, rows.columns, rows.rows)
     host = frame.host
-    cursor = host.routines.make_cursor(name, rows, False)
+    cursor = host.routines.make_cursor(name, rows, False, host.account)
     host.routines.loops.append(cursor)
     if name:
         host.cursors[name] = cursor
@@ -406,8 +406,8 @@ async def _fetch(frame: Frame, statement: syntax.Fetch) -> None:
     rows = await cursors.fetch(frame, statement)
     if statement.into is not None:
         put_row(frame, statement.into, rows.columns, rows.rows[0] if rows.rows else None)
-    frame.count = len(rows.rows)
-    _set_found(frame, true=bool(rows.rows))
+    frame.count = rows.count
+    _set_found(frame, true=rows.count > 0)
 
 
 STATEMENTS: Final[dict[type, tuple[Do, str]]] = {

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import closing
 
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.dml.current_of import Places
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.execute.context import BATCH_ROWS
-from shardforge.sql.execute.cursors import chunks
+from shardforge.sql.execute.context import BATCH_ROWS, Account
+from shardforge.sql.execute.cursors import ALL_ROWS, chunks
+from shardforge.sql.execute.spilling.held_rows import HeldRows, Stretch, let_go
 from shardforge.sql.routines.fragments import Rows
 from shardforge.sql.session.outcome import Outcome, Row
 
@@ -21,7 +22,9 @@ class RowSource:
     def __init__(self, columns: tuple[OutputColumn, ...], batches: AsyncIterator[list[Row]]) -> None:
         self.columns = columns
         self._batches = batches
-        self._rest: list[Row] = []
+        self._batch: list[Row] = []
+        self._at = 0
+        """The number of rows of `_batch` that have been fetched."""
         self._failure: DatabaseError | None = None
         self.exhausted = False
 
@@ -32,34 +35,22 @@ class RowSource:
         except DatabaseError as error:  # whoever fetches rows is told
             self._failure = error
         else:
-            self._rest = first or []
+            self._batch = first or []
 
-    async def fetch(self, count: int) -> list[Row]:
-        """Up to `count` rows (all for 0); fewer means that there are no more."""
+    async def some(self, most: int) -> list[Row]:
+        """The next rows of one batch, `most` at most; none at the end."""
         if self._failure is not None:
             raise self._failure
-        rows = Pile(self._rest)
-        while not self.exhausted and (count == 0 or len(rows) < count):
+        while self._at == len(self._batch) and not self.exhausted:
             batch = await anext(self._batches, None)
-            if batch is None:
-                self.exhausted = True
-            else:
-                rows += batch
-        if count == 0 or len(rows) <= count:
-            self._rest = []
-            return rows
-        self._rest = rows[count:]
-        return rows[:count]
-
-    @property
-    def finished(self) -> bool:
-        """Whether every row has been fetched."""
-        return self.exhausted and not self._rest
+            self._batch, self._at, self.exhausted = batch or [], 0, batch is None
+        rows = self._batch[self._at : self._at + most]
+        self._at += len(rows)
+        return rows
 
     async def close(self) -> None:
         """Give up what the stream holds."""
-        self._rest = []
-        self.exhausted = True
+        self._batch, self._at, self.exhausted = [], 0, True
         await _close(self._batches)
 
 
@@ -67,11 +58,20 @@ class Cursor:
     """A cursor of DECLARE, or a portal that the protocol has named: each side reads on where the other stopped.
 
     Its rows are kept as they are fetched when it is scrollable or held. `position` is the row that it stands on, from
-    1; 0 is before the first, one more than there are after the last.
+    1; 0 is before the first, one more than there are after the last. The rows that a move gives may be a
+    `Stretch`, so they are read with `batches_of` or ended with `let_go`.
     """
 
     def __init__(
-        self, name: str, source: RowSource, *, scroll: bool, hold: bool, statement: str, binary: bool = False
+        self,
+        name: str,
+        source: RowSource,
+        open_account: Callable[[], Account],
+        *,
+        scroll: bool,
+        hold: bool,
+        statement: str,
+        binary: bool = False,
     ) -> None:
         self.name = name
         self.places = Places(source.columns)
@@ -84,74 +84,104 @@ class Cursor:
         """Whether it has all its rows and outlives every transaction, also one that is rolled back."""
         self.scroll = scroll
         self._source = source
-        self._rows: list[Row] = Pile()
+        self._width = len(self.columns) if self.places else None
+        self._rows = HeldRows(open_account)
         self._passed = 0
         """The number of rows that came before `_rows`, and are not kept."""
+        self._known = 0
+        """The number of rows that the source has given."""
         self._position = 0
         self._failed = False
 
+    def adopt(self, rows: HeldRows) -> None:
+        """Take all its rows at once, in place of those of its source."""
+        self._rows, self._known = rows, len(rows)
+
     async def materialize(self) -> None:
         """Fetch everything: a held cursor outlives its transaction."""
-        self._rows += await self._fetch(0)
+        await self._read(ALL_ROWS, self._rows.add)
 
-    async def _fetch(self, count: int) -> list[Row]:
+    async def _read(self, last: int, take: Callable[[list[Row]], None]) -> None:
+        """Have the source's rows taken, up to the one with this number."""
+        known = self._known
+        if last <= known or self._source.exhausted:
+            return
         if self._failed:
             raise QueryError(f'portal "{self.name}" cannot be run', "55000")
         try:
-            return await self._source.fetch(count)
+            while known < last and (rows := await self._source.some(last - known)):
+                take(rows)
+                known += len(rows)
         except BaseException:
             self._failed = True
             raise
+        self._known = known
 
-    async def _row(self, number: int) -> Row | None:
-        if number < 1:
-            return None
-        missing = number - self._passed - len(self._rows)
-        if missing > 0 and not self._source.finished:
-            self._rows += await self._fetch(missing)
-        offset = number - self._passed - 1
-        return self._rows[offset] if offset < len(self._rows) else None
+    def _passing(self, numbers: range, position: int) -> Sequence[Row]:
+        """Move to a position, over the kept rows with these numbers."""
+        offset = self._passed + 1
+        places = range(numbers.start - offset, numbers.stop - offset, numbers.step)
+        if self.places:
+            self.places.passed([self._rows[place] for place in places[-1:]])
+        rows = self._rows.stretch(places, self._width)
+        self._position = position
+        if not self.scroll and position >= self._known:
+            self._forget()
+        return rows
 
-    async def forward(self, count: int | None) -> list[Row]:
-        """The next `count` rows, or all (None)."""
-        start = self._position - self._passed
-        missing = 0 if count is None else start + count - len(self._rows)
-        if (count is None or missing > 0) and not self._source.finished:
-            self._rows += await self._fetch(missing)
-        rows = self._rows[start:] if count is None else self._rows[start : start + count]
-        self._position += len(rows)
-        if count is None or len(rows) < count:
-            self._position = self._passed + len(self._rows) + 1
-        if not self.scroll:
-            self._passed += len(self._rows[: start + len(rows)])
-            del self._rows[: start + len(rows)]
-        return self.places.passed(rows)
+    def _forget(self) -> None:
+        """Let the kept rows go."""
+        self._rows.close()
+        self._rows, self._passed = HeldRows(self._rows.open_account), self._known
 
-    async def backward(self, count: int | None) -> list[Row]:
+    def _last_of(self, count: int | None) -> int:
+        return ALL_ROWS if count is None else self._position + max(count, 0)
+
+    @property
+    def _keeps_nothing(self) -> bool:
+        return not self.scroll and self._passed == self._known
+
+    async def _stream(self, last: int, take: Callable[[list[Row]], None]) -> None:
+        """Move forward over rows that need not be kept."""
+        await self._read(last, take)
+        self._passed, self._position = self._known, min(last, self._known + 1)
+
+    async def forward(self, count: int | None) -> Sequence[Row]:
+        """The next `count` rows, or all (None). An error of the query comes before any of them."""
+        last = self._last_of(count)
+        if self._keeps_nothing and last - self._position <= BATCH_ROWS:
+            rows: list[Row] = []
+            await self._stream(last, rows.extend)
+            return self.places.passed(rows)
+        await self._read(last, self._rows.add)
+        return self._passing(range(self._position + 1, min(last, self._known) + 1), min(last, self._known + 1))
+
+    async def skip(self, count: int | None) -> int:
+        """As `forward`, for whoever wants only the number of rows."""
+        if not self._keeps_nothing:
+            return counted(await self.forward(count))
+        before, latest = self._known, deque[Row](maxlen=1)
+        await self._stream(self._last_of(count), latest.extend)
+        self.places.passed(list(latest))
+        return self._known - before
+
+    async def backward(self, count: int | None) -> Sequence[Row]:
         """The previous `count` rows, nearest first; 55000 unless declared SCROLL."""
         self._require_scroll()
-        rows: list[Row] = []
-        while count is None or len(rows) < count:
-            yield_point()
-            row = await self._row(self._position - 1)
-            self._position = max(self._position - 1, 0)
-            if row is None:
-                break
-            rows.append(row)
-        return self.places.passed(rows)
+        position = 0 if count is None else max(self._position - max(count, 0), 0)
+        return self._passing(range(self._position - 1, max(position - 1, 0), -1), position)
 
-    async def absolute(self, number: int) -> list[Row]:
+    async def absolute(self, number: int) -> Sequence[Row]:
         """The row of that number; negative counts from the end."""
         if number < 0:
             await self.materialize()
-            number = self._passed + len(self._rows) + 1 + number
+            number = max(self._known + 1 + number, 0)
         if number <= self._position:
             self._require_scroll()
-        row = await self._row(number)
-        self._position = min(max(number, 0), self._passed + len(self._rows) + 1)
-        return self.places.passed([] if row is None else [row])
+        await self._read(number, self._rows.add)
+        return self._passing(range(max(number, 1), min(number, self._known) + 1), min(number, self._known + 1))
 
-    async def relative(self, offset: int) -> list[Row]:
+    async def relative(self, offset: int) -> Sequence[Row]:
         """The row `offset` away from the current one."""
         return await self.absolute(max(self._position + offset, 0))
 
@@ -165,8 +195,37 @@ class Cursor:
 
     async def close(self) -> None:
         """Give up the rows."""
-        self._rows = []
+        self._known = self._position = 0
+        self._forget()
         await self._source.close()
+
+
+def counted(rows: Sequence[Row]) -> int:
+    """The number of rows that a MOVE has passed."""
+    let_go(rows)
+    return len(rows)
+
+
+def fetched(columns: tuple[OutputColumn, ...], rows: Sequence[Row]) -> Outcome:
+    """The outcome of a FETCH."""
+    tag = f"FETCH {len(rows)}"
+    if isinstance(rows, list):
+        return Outcome(tag, columns, rows=rows)
+    assert isinstance(rows, Stretch), "a cursor gives one or the other"
+    return Outcome(tag, columns, batches=_stretched(rows), is_counted=True)
+
+
+async def _stretched(rows: Stretch) -> AsyncIterator[list[Row]]:
+    with closing(rows):
+        for batch in rows.batches():
+            yield batch
+
+
+async def close_cursors(cursors: dict[str, Cursor]) -> None:
+    """Close all cursors, also the held ones."""
+    for cursor in cursors.values():
+        await cursor.close()
+    cursors.clear()
 
 
 async def end_cursors(cursors: dict[str, Cursor], *, committed: bool) -> None:
@@ -212,7 +271,11 @@ async def _in_batches(rows: list[Row]) -> AsyncIterator[list[Row]]:
         yield batch
 
 
-def cursor_over(name: str, found: Rows, scroll: bool) -> Cursor:
+def cursor_over(name: str, found: Rows, scroll: bool, open_account: Callable[[], Account]) -> Cursor:
     """A cursor over the rows of a statement in a routine."""
-    source = RowSource(found.columns, found.later or once(found.rows))
-    return Cursor(name, source, scroll=scroll, hold=False, statement="")
+    held = found.rows if isinstance(found.rows, HeldRows) else None
+    source = RowSource(found.columns, found.later or once(list(found.rows) if held is None else []))
+    cursor = Cursor(name, source, open_account, scroll=scroll, hold=False, statement="")
+    if held is not None:
+        cursor.adopt(held)
+    return cursor

@@ -87,7 +87,7 @@ class Outcome:
     `packed_batches` instead.
     """
 
-    __slots__ = ("columns", "copy_in", "copy_out", "packed_batches", "packed_rows", "tag")
+    __slots__ = ("columns", "copy_in", "copy_out", "is_counted", "packed_batches", "packed_rows", "tag")
 
     def __init__(
         self,
@@ -97,6 +97,7 @@ class Outcome:
         batches: AsyncIterator[list[Row]] | None = None,
         copy_in: CopyIn | None = None,
         copy_out: CopyOut | None = None,
+        is_counted: bool = False,
     ) -> None:
         self.tag = tag
         self.columns = columns
@@ -104,6 +105,8 @@ class Outcome:
         self.packed_batches = batches
         self.copy_in = copy_in
         self.copy_out = copy_out
+        self.is_counted = is_counted
+        """Whether the tag has the number of the rows that are still to come."""
 
     @property
     def waits(self) -> bool:
@@ -124,7 +127,7 @@ class Outcome:
 
     def complete(self, count: int) -> str:
         """The command tag after `count` rows were sent."""
-        return f"{self.tag} {count}" if self.packed_batches is not None else self.tag
+        return self.tag if self.packed_batches is None or self.is_counted else f"{self.tag} {count}"
 
 
 def selected(columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -> Outcome | None:

@@ -37,7 +37,7 @@ from shardforge.sql.session import temporary
 from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.commands.ddl_context import SessionDdl
-from shardforge.sql.session.cursors import cursor_over, end_cursors, returned
+from shardforge.sql.session.cursors import close_cursors, cursor_over, end_cursors, returned
 from shardforge.sql.session.info.introspection import Introspection
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.large_objects import LargeObjects
@@ -527,7 +527,8 @@ class Session(SessionState):
 
     async def close(self) -> None:
         """The client is gone: roll back, free everything, also if a cursor cannot be closed or this is cancelled."""
-        await followed_by(followed_by(self.rollback(), self._leave), self.routines.python.end)
+        ended = followed_by(self.rollback(), partial(close_cursors, self.cursors))
+        await followed_by(followed_by(ended, self._leave), self.routines.python.end)
 
     async def _leave(self) -> None:
         """Give up advisory locks, channels, statements and temporary tables. Each goes also if one before it fails."""

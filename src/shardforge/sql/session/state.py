@@ -15,6 +15,7 @@ from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
+from shardforge.sql.execute.context import Account
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.routines.calls import Routines
@@ -213,6 +214,11 @@ class SessionState(Process):
         known.statement_us = self.statement_us - UNIX_EPOCH_TO_2000_US
         known.catalog = self.catalog_functions(names)
         return context
+
+    def account(self) -> Account:
+        """A new account for rows that outlast their execution. It has to be closed."""
+        context = self._context
+        return (self.context() if context is None else context).account()
 
     def context_for(self, prepared: Prepared) -> ExecContext:
         """The context that this statement runs with. Raises: 42501 unless the current user may run it."""

@@ -29,6 +29,7 @@ from shardforge.sql.session.commands import (
 from shardforge.sql.session.commands import call as calling
 from shardforge.sql.session.commands.ddl_context import begin_ddl
 from shardforge.sql.session.copy import statement as copying
+from shardforge.sql.session.cursors import close_cursors
 from shardforge.sql.session.leftovers import forget_leftovers
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.parked import Parked
@@ -311,9 +312,7 @@ async def _discard(session: Session, node: Node, prepared: Prepared, params: Seq
     if target == "DISCARD_ALL":
         if session.in_block:
             raise TransactionError("DISCARD ALL cannot run inside a transaction block", "25001")
-        for cursor in session.cursors.values():
-            await cursor.close()
-        session.cursors.clear()
+        await close_cursors(session.cursors)
         prepared_sql.deallocate_all(session)
         session.settings.reset(SESSION)
         session.settings.reset_all()

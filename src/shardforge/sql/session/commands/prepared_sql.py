@@ -11,7 +11,7 @@ from shardforge.sql.bind import BindEnvironment, bind_scalar, resolve_type_name
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.routines.fragments import with_places
-from shardforge.sql.session.cursors import Cursor, RowSource, once
+from shardforge.sql.session.cursors import Cursor, RowSource, close_cursors, counted, fetched, once
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.state import SessionState
@@ -118,7 +118,9 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     if inner.executable is None or not inner.executable.has_effects:
         await source.begin()  # the columnar copy answers as of the moment at which it is first asked
     scroll, binary = not options & CURSOR_NO_SCROLL, bool(options & CURSOR_BINARY)
-    session.cursors[name] = Cursor(name, source, scroll=scroll, hold=hold, statement=prepared.text, binary=binary)
+    session.cursors[name] = Cursor(
+        name, source, session.account, scroll=scroll, hold=hold, statement=prepared.text, binary=binary
+    )
     return Outcome("DECLARE CURSOR")
 
 
@@ -143,11 +145,11 @@ async def fetch(session: SessionState, node: Node, prepared: Prepared, params: S
         rows = await cursor.backward(amount)
     elif count == 0:
         rows = await cursor.relative(0)
+    elif node.get("ismove"):
+        return Outcome(f"MOVE {await cursor.skip(amount)}")
     else:
         rows = await cursor.forward(amount)
-    if node.get("ismove"):
-        return Outcome(f"MOVE {len(rows)}")
-    return Outcome(f"FETCH {len(rows)}", cursor.columns, rows=rows)
+    return Outcome(f"MOVE {counted(rows)}") if node.get("ismove") else fetched(cursor.columns, rows)
 
 
 def fetches_binary(session: SessionState, prepared: Prepared) -> bool:
@@ -159,9 +161,7 @@ async def close(session: SessionState, node: Node, prepared: Prepared, params: S
     """CLOSE name | ALL."""
     name = node.get("portalname")
     if name is None:
-        for cursor in session.cursors.values():
-            await cursor.close()
-        session.cursors.clear()
+        await close_cursors(session.cursors)
         return Outcome("CLOSE CURSOR ALL")
     await _cursor(session, name).close()
     del session.cursors[name]
