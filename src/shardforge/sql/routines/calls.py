@@ -27,6 +27,7 @@ from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, RoutineIn
 from shardforge.sql.catalog.trigger_functions import function_for
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import Function, compile_expression
+from shardforge.sql.execute.spilling.held_rows import HeldRows, mapped
 from shardforge.sql.functions.routines import Use
 from shardforge.sql.parse import checked, parse
 from shardforge.sql.routines.aggregates import fold
@@ -218,7 +219,7 @@ class Routines:
         value = await self.run(frame)
         if not body.checked:
             return value
-        return [_in_domains(frame, one) for one in value] if body.returns_set else _in_domains(frame, value)
+        return mapped(partial(_in_domains, frame), value) if body.returns_set else _in_domains(frame, value)
 
     async def run(self, frame: Frame) -> Any:
         """Run a body: its value, or its rows when it returns a set."""
@@ -248,9 +249,15 @@ class Routines:
         body = frame.body
         assert body.block is not None, "a body in PL/pgSQL is a block"
         frame.values[body.found] = False
-        signal = await block(frame, body.block)
         if body.returns_set:
-            return frame.results
+            results = frame.results = HeldRows(self._host.account)
+            try:
+                await block(frame, body.block)
+            except BaseException:
+                results.close()
+                raise
+            return results.settled()
+        signal = await block(frame, body.block)
         if body.result == oids.VOID:
             return ""
         if body.outputs:

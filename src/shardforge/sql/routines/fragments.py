@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.cleanup import followed_by
@@ -25,6 +25,7 @@ from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.expressions.dependence import Dependence, dependence
 from shardforge.sql.execute.generated.expressions import function_of_parameters
 from shardforge.sql.execute.reshaping import run_undescribed
+from shardforge.sql.execute.spilling.held_rows import gathered, let_go
 from shardforge.sql.parse import Statement, checked, parse
 from shardforge.sql.routines.conversion import cast
 from shardforge.sql.routines.frame import Frame
@@ -37,6 +38,8 @@ from shardforge.sql.types.values import Record
 _PLAIN_SELECT = {"targetList", "limitOption", "op"}
 ANY_TYPE = (0, -1)
 """For an expression whose own type is wanted."""
+ONLY_COUNTED: Final = -2
+"""For how many rows of a statement are wanted: all are made, and nobody looks at them."""
 
 
 @dataclass(slots=True, eq=False)
@@ -166,7 +169,7 @@ async def truth_of(frame: Frame, fragment: Fragment) -> bool:
 
 
 async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Rows:
-    """Run a statement: its rows, no more than `most` of a query unless that is 0 or AS_FETCHED."""
+    """Run a statement: its rows, no more than `most` of a query unless that is 0, AS_FETCHED or ONLY_COUNTED."""
     if isinstance(source, Dynamic):
         return await _run_dynamic(frame, source, most)
     plan = source.plan
@@ -227,7 +230,8 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
     """The rows of a prepared statement."""
     if prepared.kind == "transactionstmt":
         raise QueryError("unsupported transaction command in PL/pgSQL", "0A000")
-    if prepared.kind != "select":
+    only_counted = most == ONLY_COUNTED
+    if only_counted or prepared.kind != "select":
         most = 0
     elif most == AS_FETCHED and not (prepared.executable and prepared.executable.has_effects):
         most = 0  # nobody can tell that they are read at once
@@ -245,16 +249,29 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
         return Rows(columns, rows, int(last) if last.isdigit() else len(rows))
     if most == AS_FETCHED:
         return Rows(columns, [], 0, batches)
-    found = await followed_by(_first_rows(batches, most), batches.aclose)
-    return Rows(columns, found[:most] if most else found, len(found))
+    if only_counted:
+        count: int = await followed_by(_count(batches), batches.aclose)
+        return Rows(columns, [], count)
+    if most:
+        first: list[Any] = await followed_by(_first_rows(batches, most), batches.aclose)
+        return Rows(columns, first[:most], len(first))
+    found: Sequence[Any] = await followed_by(gathered(batches, frame.host.account), batches.aclose)
+    return Rows(columns, found, len(found))
+
+
+async def _count(batches: AsyncIterator[list[Any]]) -> int:
+    count = 0
+    async for batch in batches:
+        count += len(batch)
+    return count
 
 
 async def _first_rows(batches: AsyncIterator[list[Any]], most: int) -> list[Any]:
-    """At least `most` rows, where there are so many; all for 0."""
+    """At least `most` rows, where there are so many."""
     found: list[Any] = []
     async for batch in batches:
         found += batch
-        if most and len(found) >= most:
+        if len(found) >= most:
             break
     return found
 
@@ -285,6 +302,7 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
     if most == AS_FETCHED and len(statements) > 1:
         raise QueryError("cannot open multi-query plan as cursor", "42P11")
     for statement in statements:
+        let_go(found.rows)
         if next(iter(statement.node)) == "TransactionStmt":
             raise QueryError("EXECUTE of transaction commands is not implemented", "0A000")
         prepared = frame.host.prepare_part(replace(checked(statement), offset=0), types, variables, part="")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.execute.expressions import Function
+from shardforge.sql.execute.spilling.held_rows import HeldRows
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.routines.conversion import Given
 from shardforge.sql.routines.host import Host
@@ -98,8 +99,8 @@ class Frame:
         self.ready: dict[Fragment, Function] = {}
         """The expressions that may be called without a check: they change nothing, and give the type that is wanted."""
         self._names: object = None
-        self.results: list[Any] = []
-        """Rows of a function that returns a set."""
+        self.results: HeldRows | None = None
+        """The rows of a function in PL/pgSQL that returns a set."""
         self.errors: list[tuple[DatabaseError, str]] = []
         """The errors whose handlers are running, innermost last, each with where it arose."""
         self.statement = ""

@@ -9,20 +9,21 @@ Source: PostgreSQL 15, src/backend/executor/functions.c; inline_function of opti
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.yielding import each, yield_point
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import BindEnvironment, tree, walk
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.spilling.held_rows import let_go, mapped
 from shardforge.sql.functions.json import record as json_record
 from shardforge.sql.routines.assignment import record_of
 from shardforge.sql.routines.conversion import as_row, cast, converted
-from shardforge.sql.routines.fragments import Rows, Value, rows_of
+from shardforge.sql.routines.fragments import ONLY_COUNTED, Rows, Value, rows_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.validation import check_columns, only_expression, returns_whole_row
 from shardforge.sql.types import oids
@@ -37,18 +38,30 @@ async def run_sql(frame: Frame) -> Any:
     for number, statement in enumerate(body.statements, 1):
         frame.line = number
         yield_point()
-        last = number == len(body.statements)
-        found = await rows_of(frame, statement, 1 if last and not body.returns_set else 0)
+        most = ONLY_COUNTED if number < len(body.statements) else 0 if body.returns_set else 1
+        found = await rows_of(frame, statement, most)
+    try:
+        return _results(frame, found)
+    finally:
+        let_go(found.rows)
+
+
+def _results(frame: Frame, found: Rows) -> Any:
+    """What the function returns, from the rows of its last statement."""
+    body = frame.body
     if body.result == oids.VOID:
         return found.rows[0][0] if found.rows and [column.type for column in found.columns] == [oids.VOID] else None
     if found.rows and found.columns is not body.fitting:
         check_columns(body, found.columns)
         body.fitting = found.columns
     whole = returns_whole_row(body, found.columns)
-    rows = frozen(_whole_row(frame, row[0]) if whole else _result(frame, found, row) for row in each(found.rows))
+    rows = mapped(partial(_whole_row, frame) if whole else partial(_result, frame, found), found.rows)
     if body.returns_set:
         return rows
-    return rows[0] if rows else None
+    try:
+        return rows[0] if rows else None
+    finally:
+        let_go(rows)
 
 
 def _result(frame: Frame, found: Rows, row: Sequence[Any]) -> Any:
@@ -60,9 +73,9 @@ def _result(frame: Frame, found: Rows, row: Sequence[Any]) -> Any:
     return converted(row[0], found.columns[0].type, body.result, -1, frame.context)
 
 
-def _whole_row(frame: Frame, value: Any) -> Any:
+def _whole_row(frame: Frame, row: Sequence[Any]) -> Any:
     """A row that the last statement gives as one value. Only a named type converts its fields."""
-    body = frame.body
+    body, value = frame.body, row[0]
     if value is None or not body.fields:
         return value
     if body.result == oids.RECORD or len(value) != len(body.fields):

@@ -11,17 +11,18 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
-from shardforge.scheduler.chunks import Pile, frozen
+from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.execute.context import AS_FETCHED
+from shardforge.sql.execute.spilling.held_rows import batches_of, let_go
 from shardforge.sql.routines import cursors, syntax
 from shardforge.sql.routines.assignment import put_into, put_row, record_of, rows_for, store
 from shardforge.sql.routines.conditions import matches
 from shardforge.sql.routines.conversion import as_row, converted
-from shardforge.sql.routines.fragments import Rows, rows_of, value_of
+from shardforge.sql.routines.fragments import ONLY_COUNTED, rows_of, value_of
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.routines.raising import do_assert, do_diagnostics, do_raise
@@ -189,7 +190,10 @@ async def _for_rows(frame: Frame, statement: syntax.ForRows) -> Signal:
     else:
         rows = await rows_of(frame, source, AS_FETCHED)
     if rows.later is None and not name:
-        return await _each(frame, statement, rows.columns, rows.rows)
+        try:
+            return await _each(frame, statement, rows.columns, rows.rows)
+        finally:
+            let_go(rows.rows)
     host = frame.host
     cursor = host.routines.make_cursor(name, rows, False, host.account)
     host.routines.loops.append(cursor)
@@ -296,44 +300,48 @@ def _typed(frame: Frame, values: Sequence[Any]) -> Record:
 
 
 async def _return_next(frame: Frame, statement: syntax.ReturnNext) -> Signal:
-    body = frame.body
-    if not body.returns_set:
+    body, results = frame.body, frame.results
+    if results is None:
         raise QueryError("cannot use RETURN NEXT in a non-SETOF function", "42804")
     if statement.value is None:
-        frame.results.append(output_row(frame))
+        results.append(output_row(frame))
         return None
     value, type_oid = await value_of(frame, statement.value)
     if body.fields:
         if value is not None and not isinstance(value, Record):
             raise QueryError("wrong result type supplied in RETURN NEXT", "42804")
-        frame.results.append(as_row(value, body.fields, frame.context))
+        results.append(as_row(value, body.fields, frame.context))
     else:
-        frame.results.append(converted(value, type_oid, body.result, -1, frame.context))
+        results.append(converted(value, type_oid, body.result, -1, frame.context))
     return None
 
 
 async def _return_query(frame: Frame, statement: syntax.ReturnQuery) -> Signal:
-    if not frame.body.returns_set:
+    results = frame.results
+    if results is None:
         raise QueryError("cannot use RETURN QUERY in a non-SETOF function", "42804")
-    found = await rows_of(frame, statement.source)
-    frame.results += result_rows(frame, found)
+    found = await rows_of(frame, statement.source)  # all of them first: a query that fails adds none
+    try:
+        as_result = _as_result(frame, found.columns)
+        for rows in batches_of(found.rows):
+            results.add(map(as_result, each(rows)))
+    finally:
+        let_go(found.rows)
     frame.count = len(found.rows)
-    _set_found(frame, true=bool(found.rows))
+    _set_found(frame, true=frame.count > 0)
     return None
 
 
-def result_rows(frame: Frame, found: Rows) -> list[Any]:
-    """The rows of a query as results of the function. Raises: 42804 when they have other columns."""
+def _as_result(frame: Frame, columns: Sequence[OutputColumn]) -> Callable[[Any], Any]:
+    """What makes a result of the function of a query's row. Raises: 42804 when the query has other columns."""
     body = frame.body
     if not body.fields and body.result == oids.RECORD:
-        return Pile(map(partial(record_of, found.columns), each(found.rows)))
+        return partial(record_of, columns)
     wanted = body.fields or (("", body.result, -1),)
     problem = ""
-    if len(found.columns) != len(wanted):
-        problem = (
-            f"Number of returned columns ({len(found.columns)}) does not match expected column count ({len(wanted)})."
-        )
-    for place, (column, (_, type_oid, _)) in enumerate(zip(found.columns, wanted, strict=False), 1):
+    if len(columns) != len(wanted):
+        problem = f"Number of returned columns ({len(columns)}) does not match expected column count ({len(wanted)})."
+    for place, (column, (_, type_oid, _)) in enumerate(zip(columns, wanted, strict=False), 1):
         if not problem and column.type != type_oid:
             problem = (
                 f"Returned type {format_type(column.type)} does not match expected type {format_type(type_oid)}"
@@ -342,8 +350,8 @@ def result_rows(frame: Frame, found: Rows) -> list[Any]:
     if problem:
         raise QueryError("structure of query does not match function result type", "42804", detail=problem)
     if not body.fields:
-        return Pile(map(itemgetter(0), each(found.rows)))
-    return Pile(map(partial(_typed, frame), each(found.rows)))
+        return itemgetter(0)
+    return partial(_typed, frame)
 
 
 # ---- SQL -----------------------------------------------------------------------------------------
@@ -360,13 +368,16 @@ async def _run(frame: Frame, statement: syntax.Run) -> Signal:
         frame.word = "CALL"
         await frame.host.routines.call_within(frame, source)
         return None
-    found = await rows_of(frame, source, 0 if into is None else rows_for(frame, into))
+    found = await rows_of(frame, source, ONLY_COUNTED if into is None else rows_for(frame, into))
     dynamic = isinstance(source, syntax.Dynamic)
     changes = isinstance(source, syntax.Fragment) and source.plan.prepared.kind in _CHANGES
     if into is not None:
-        if not found.columns:
-            raise QueryError("INTO used with a command that cannot return data", "42601")
-        put_into(frame, into, found, changes=changes)
+        try:
+            if not found.columns:
+                raise QueryError("INTO used with a command that cannot return data", "42601")
+            put_into(frame, into, found, changes=changes)
+        finally:
+            let_go(found.rows)
         frame.count = min(found.count, 1) if not changes else found.count
     else:
         if found.columns and not (dynamic or statement.perform):

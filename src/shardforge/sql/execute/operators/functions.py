@@ -20,6 +20,7 @@ from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.expressions.sqljson import json_table
 from shardforge.sql.execute.listed_rows import listed_rows
 from shardforge.sql.execute.operators.basic import Operator, goal_of_left
+from shardforge.sql.execute.spilling.held_rows import HeldRows, batches_of, let_go
 from shardforge.sql.functions.contrib.tablefunc import table_reader
 from shardforge.sql.functions.json.record import Column, check_columns, other_row, record_reader
 from shardforge.sql.types import oids
@@ -73,6 +74,13 @@ class FunctionScan(Operator):
     def computed(self, run: Run, goal: int) -> Iterator[list[Row]]:
         """The batches of one execution, the first of which is as small as the goal."""
         sources = [iter(function((), run)) for function in self._functions]
+        try:
+            yield from self._side_by_side(sources, goal)
+        finally:
+            for source in sources:
+                let_go(source)
+
+    def _side_by_side(self, sources: list[Iterator[Any]], goal: int) -> Iterator[list[Row]]:
         pace = Pace()
         if self._are_rows:
             whole = zip_longest(*sources) if max(self._widths) == 1 else sources[0]
@@ -132,7 +140,12 @@ def _source(function: Expression) -> SetFunction:
 
 def _only_fields(source: SetFunction) -> SetFunction:
     """Rows of a type with one column as that column's values."""
-    return lambda row, ctx: [None if value is None else value[0] for value in source(row, ctx)]
+    return lambda row, ctx: _first_fields(source(row, ctx))
+
+
+def _first_fields(records: Iterable[Any]) -> Iterable[Any]:
+    fields = (None if record is None else record[0] for record in records)
+    return fields if type(records) is HeldRows else list(fields)
 
 
 def _given_rows(index: int) -> SetFunction:
@@ -165,11 +178,17 @@ def _declared_source(call: tree.Call) -> SetFunction:
     one = None if call.retset else compile_expression(call, {})
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
-        records = list(many(row, ctx)) if one is None else [one(row, ctx)]
-        for record in records:
-            if record is not None:
-                check_columns(record, types)
-        return records if width > 1 else [None if record is None else record[0] for record in records]
+        records: Any = many(row, ctx) if one is None else [one(row, ctx)]
+        try:
+            for batch in batches_of(records):
+                for record in batch:
+                    if record is not None:
+                        check_columns(record, types)
+        except BaseException:
+            let_go(records)
+            raise
+        rows: Iterable[Any] = records if width > 1 else _first_fields(records)
+        return rows
 
     return values
 

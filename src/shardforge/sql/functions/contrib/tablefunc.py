@@ -34,7 +34,7 @@ def normal_rand(context: EvalContext, count: int, mean: float, deviation: float)
     return (context.random.gauss(mean, deviation) for _ in range(count))
 
 
-def _rows(context: EvalContext, query: str, width: int) -> list[Texts]:
+def _rows(context: EvalContext, query: str, width: int) -> Iterator[Texts]:
     """The rows of a query that has so many columns. Raises: 22023, and what the query raises."""
     try:
         found = context.session.routines.call(Use(TEXT_ROWS, (oids.TEXT, oids.INT4), oids.TEXT_ARRAY), (query, width))
@@ -43,7 +43,7 @@ def _rows(context: EvalContext, query: str, width: int) -> list[Texts]:
             raise
         detail = "The provided SQL must return 3 columns: rowid, category, and values."
         raise QueryError("invalid source data SQL statement", "22023", detail=detail) from None
-    return [row.elements for row in found]
+    return (row.elements for row in found)
 
 
 def _crosstab(context: EvalContext, width: int, query: str, categories: str | int = 0) -> Iterator[Texts]:
