@@ -8,12 +8,11 @@ Source: PostgreSQL 15, src/backend/executor/execMain.c (ExecPostprocessPlan).
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from typing import Any, Final, NamedTuple, TypeVar
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Account, Row, Run
@@ -22,6 +21,7 @@ from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.execute.spilling.row_files import KeptRows
+from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 
 T = TypeVar("T")
 
@@ -163,8 +163,8 @@ class _Recursion(Cursor):
         self._cte = cte
         self._step = step
         self._run = run
-        self._key_of = row_key_function(cte.types) or _itself
-        self._seen: MutableMapping[Row, None] = {}
+        self._key_of = row_key_function(cte.types)
+        self._seen = None if cte.union_all else SeenKeys(run)
         self._accounts = [Account(run)]
         """The accounts of the working table that is read, and of the one that is made."""
         self._last: KeptRows | None = None
@@ -200,26 +200,17 @@ class _Recursion(Cursor):
             self._last, self._working = self._working, KeptRows(self._accounts[-1])
 
     def _fresh(self, rows: list[Row]) -> list[Row]:
-        if self._cte.union_all:
+        if self._seen is None:
             return rows
-        new, seen = [], self._seen
-        for row in rows:
-            key = self._key_of(row)
-            if key not in seen:
-                seen[key] = None
-                new.append(row)
-        self._seen = roomy(seen)
-        return new
+        return self._seen.fresh(rows if self._key_of is None else list(map(self._key_of, rows)), rows)
 
     def close(self) -> None:
         if self._source is not None:
             self._source.close()
         for account in self._accounts:
             account.close()
-
-
-def _itself(row: Row) -> Row:
-    return row
+        if self._seen is not None:
+            self._seen.close()
 
 
 class CteScan(Operator):

@@ -1,0 +1,156 @@
+"""A set of any number of keys, which tells at once whether a key is new.
+
+The newest keys are in memory. The others lie in files, in the order of their hashes, so one block of a file tells
+whether it has a key. A Bloom filter spares most new keys that read. Only equal keys count as seen, never equal hashes.
+"""
+
+from __future__ import annotations
+
+import pickle
+from array import array
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, MutableMapping, Sequence
+from heapq import merge
+from typing import Final
+
+from shardforge.scheduler.chunks import in_order
+from shardforge.scheduler.hashtables import ENTRY_BYTES, roomy
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.spilling.sizes import size_of, size_of_rows
+from shardforge.storage.spill import Piece, SpillFile
+
+BLOCK_BYTES: Final = 16 * 1024
+"""The keys of a block take about so much memory. It is little, because a block is read for a single key."""
+BLOCKS_READ: Final = 16
+"""So many blocks are read at once."""
+FILTER_BYTES_MAX: Final = 8 * 1024 * 1024
+
+
+class _KeyFile:
+    """Keys in the order of their hashes. Those with equal hashes are in one block."""
+
+    def __init__(self, file: SpillFile) -> None:
+        self.file = file
+        self.count = 0
+        self._firsts = array("q")
+        """The first hash of each block."""
+        self._offsets = array("q", [0])
+
+    def fill(self, keys: Iterable[Row]) -> None:
+        """Write keys that come in order."""
+        block: list[Row] = []
+        size = 0
+        for key in keys:
+            if size >= BLOCK_BYTES and hash(key) != hash(block[-1]):
+                self._write(block)
+                block, size = [], 0
+            block.append(key)
+            size += size_of(key)
+        self._write(block)
+        self.file.flush()
+
+    def _write(self, block: list[Row]) -> None:
+        piece = self.file.write(pickle.dumps(block, pickle.HIGHEST_PROTOCOL))
+        self._firsts.append(hash(block[0]))
+        self._offsets.append(piece.offset + piece.size)
+        self.count += len(block)
+        yield_point()
+
+    def _blocks(self, numbers: Sequence[int]) -> Iterator[list[Row]]:
+        offsets = self._offsets
+        for start in range(0, len(numbers), BLOCKS_READ):
+            some = numbers[start : start + BLOCKS_READ]
+            for data in self.file.read([Piece(offsets[at], offsets[at + 1] - offsets[at]) for at in some]):
+                yield pickle.loads(data)
+                yield_point()
+
+    def __iter__(self) -> Iterator[Row]:
+        for block in self._blocks(range(len(self._firsts))):
+            yield from block
+
+    def among(self, keys: set[Row]) -> set[Row]:
+        """Those of the keys that it has."""
+        numbers = {bisect_right(self._firsts, hash(key)) - 1 for key in each(keys)} - {-1}
+        return {key for block in self._blocks(sorted(numbers)) for key in block if key in keys}
+
+
+class SeenKeys:
+    """The keys that one execution has met. It has to be closed."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._newest: MutableMapping[Row, None] = {}
+        self._account = Account(run)
+        self._files: list[_KeyFile] = []
+        """Each has over twice as many keys as the next one, so they are few."""
+        self._filter = bytearray()
+        self._filter_account = Account(run)
+
+    def fresh(self, keys: Sequence[Row], rows: Sequence[Row]) -> list[Row]:
+        """The rows whose keys are new. These are seen from now on."""
+        newest, stored = self._newest, self._stored(keys)
+        found, new_keys = [], []
+        for key, row in zip(keys, rows, strict=True):
+            if key not in newest and not (stored and key in stored):
+                newest[key] = None
+                new_keys.append(key)
+                found.append(row)
+        if found:
+            self._newest = roomy(newest)
+            self._account.keep_bytes(size_of_rows(new_keys) + ENTRY_BYTES * len(found))
+            if self._account.is_full:
+                self._spill()
+        return found
+
+    def _stored(self, keys: Sequence[Row]) -> set[Row] | None:
+        """Those of the keys that are in files. None: there is no file."""
+        if not self._files:
+            return None
+        bits, newest = self._filter, self._newest
+        doubtful: set[Row] = set()
+        for key in each(keys):
+            place, mask = self._bits_of(key)
+            if bits[place] & mask == mask and key not in newest:
+                doubtful.add(key)
+        stored: set[Row] = set()
+        for file in self._files:
+            if doubtful:
+                stored |= file.among(doubtful)
+                doubtful -= stored
+        return stored
+
+    def _bits_of(self, key: Row) -> tuple[int, int]:
+        """A byte of the filter, and the bits that a key sets in it."""
+        rest, place = divmod(hash(key), len(self._filter))
+        return place, 1 << (rest & 7) | 1 << (rest >> 3 & 7) | 1 << (rest >> 6 & 7)
+
+    def _spill(self) -> None:
+        """Write the newest keys into one file with those of the small files."""
+        if not self._filter:
+            self._filter = bytearray(min(self._run.exec.work_memory // 16 + 1, FILTER_BYTES_MAX))
+            self._filter_account.keep_bytes(len(self._filter))
+        for key in each(self._newest):
+            place, mask = self._bits_of(key)
+            self._filter[place] |= mask
+        files, count = self._files, len(self._newest)
+        kept = len(files)
+        while kept and files[kept - 1].count <= 2 * count:
+            kept -= 1
+            count += files[kept].count
+        small = files[kept:]
+        files.append(_KeyFile(self._run.exec.spill.file()))
+        files[-1].fill(merge(in_order(self._newest, hash), *small, key=hash))
+        del files[kept:-1]
+        for file in small:
+            file.file.close()
+        self._newest = {}
+        self._account.release()
+
+    def close(self) -> None:
+        """Give the memory and the files back."""
+        self._newest = {}
+        self._account.close()
+        self._filter_account.close()
+        while self._files:
+            self._files.pop().file.close()
