@@ -12,7 +12,7 @@ from shardforge.scheduler import yielding
 from shardforge.server.pgwire import backend, output
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.execute.operators.sorting import Descending, sorter
+from shardforge.sql.execute.operators.sorting import Descending, Order
 from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of
 from shardforge.sql.functions.textsearch import parser as textsearch_parser
 from shardforge.sql.plan.explain_expressions import Namer
@@ -47,7 +47,7 @@ def test_a_portion_of_a_scan(pacer: Counting) -> None:
 
 def test_rows_are_sorted_by_keys_of_which_some_are_missing(pacer: Counting) -> None:
     column = tree.ColumnRef(ColumnId(1), oids.NUMERIC)
-    sort = sorter([tree.SortKey(column, descending=True, nulls_first=True)], {ColumnId(1): 0})
+    sort = Order([tree.SortKey(column, descending=True, nulls_first=True)], {ColumnId(1): 0}).sort
     rows: list[Any] = [(Decimal(number % 7) or None,) for number in range(COUNT)]
     sort(rows, None)
     assert rows == [(None,)] * rows.count((None,)) + sorted([row for row in rows if row != (None,)], reverse=True)

@@ -6,9 +6,9 @@ Aggregates with DISTINCT or ORDER BY, ordered-set and hypothetical-set ones coll
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from operator import itemgetter
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
@@ -18,25 +18,36 @@ from shardforge.sql.execute.context import Account, Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
 from shardforge.sql.execute.operators.sorting import order_key
 from shardforge.sql.execute.ordering import sort_by_first
-from shardforge.sql.execute.rows import key_function, values_function
+from shardforge.sql.execute.rows import is_narrow, values_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
-from shardforge.sql.functions.aggregates.ordered_set import hypothetical_set
+from shardforge.sql.execute.spilling.sizes import size_of
+from shardforge.sql.functions.aggregates.ordered_set import OrderedSet, hypothetical_set, ordered_set
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate, extreme_in
 from shardforge.sql.types.registry import format_type
 
-COLLECTED_BYTES: Final = 400
-"""About the memory of one collected row."""
 _KEY = itemgetter(0)
+
+
+class Growth:
+    """What states have taken of one batch. Rows are listed, because they are measured quicker together."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        """Bytes by which states of one value have grown. It is negative if they have shrunk."""
+        self.kept: list[Row] = []
+        """Arguments that states keep in memory."""
+        self.collected: list[Row] = []
+        """The keys and values of rows that states can put on disk. Flat tuples are the quickest to measure."""
 
 
 class Accumulator(Protocol):
     """One aggregate call, compiled. A state that is a MergeSort may be put on disk between two calls.
 
-    `account`: of what it collects.
+    `account` has the file for that. `growth` None: nobody counts the state's memory.
     """
 
     def begin(self, ctx: Any, account: Account) -> Any: ...
-    def add(self, state: Any, rows: Sequence[Row], ctx: Any) -> Any: ...
+    def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any: ...
     def end(self, state: Any, ctx: Any) -> Any: ...
 
 
@@ -49,17 +60,19 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
         types = direct + tuple(_sorted_value(key).type for key in call.order_by)
     else:
         types = tuple(arg.type for arg in call.args)
+    of_sorted = ordered_set(call.name, types)
+    if of_sorted is not None:
+        return _OrderedSet(call, of_sorted, layout)
     found = aggregate(call.name, types, call.type)
     if call.order:
         found = extreme_in(call.order, call.type, greatest=call.name == "max")
-    if found is None and (call.direct_args or call.order_by):
-        found = aggregate(call.name, types[len(direct) :] + direct, call.type)
     if found is None:
         names = ", ".join(format_type(oid) for oid in types)
         raise unsupported(f"aggregate {call.name}({names})")
-    if call.distinct or call.order_by or found.ordered_set:
+    if call.distinct or call.order_by:
         return _Collected(call, found, layout)
-    if call.filter is None and found.strict and not found.needs_context and len(call.args) == 1:
+    is_simple = found.strict and not found.needs_context and (found.folds or is_narrow(call.type))
+    if is_simple and call.filter is None and len(call.args) == 1:
         return _OneArgument(call, found, layout)
     if call.star and call.filter is None and call.name == "count":
         return _CountRows()
@@ -74,7 +87,9 @@ class ByRow(ABC):
     """An accumulator that can take a batch of rows of many groups in one go."""
 
     @abstractmethod
-    def add_to_each(self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any) -> None:
+    def add_to_each(
+        self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any, growth: Growth | None
+    ) -> None:
         """Add each row to its group, whose states have this accumulator's at `place`."""
 
 
@@ -84,10 +99,12 @@ class _CountRows(ByRow):
     def begin(self, ctx: Any, account: Account) -> int:
         return 0
 
-    def add(self, state: int, rows: Sequence[Row], ctx: Any) -> int:
+    def add(self, state: int, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> int:
         return state + len(rows)
 
-    def add_to_each(self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any) -> None:
+    def add_to_each(
+        self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any, growth: Growth | None
+    ) -> None:
         for states in groups:
             states[place] += 1
 
@@ -101,29 +118,38 @@ class _OneArgument(ByRow):
     def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
         self._found = found
         self._values = values_function(call.args[0], layout)
+        self._is_wide = not is_narrow(call.type)
 
     def begin(self, ctx: Any, account: Account) -> Any:
         return self._found.init()
 
-    def add(self, state: Any, rows: Sequence[Row], ctx: Any) -> Any:
+    def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any:
         step, many, values = self._found.step, self._found.many, self._values(rows, ctx)
         values = [value for value in values if value is not None]
+        before = state
         for part in parts(values):
             if many is not None:
                 state = many(state, part) if part else state
                 continue
             for value in part:
                 state = step(state, value)
+        if self._is_wide and growth is not None and state is not before:
+            growth.size += size_of(state) - size_of(before)
         return state
 
-    def add_to_each(self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any) -> None:
-        step = self._found.step
+    def add_to_each(
+        self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any, growth: Growth | None
+    ) -> None:
+        step, measured = self._found.step, growth if self._is_wide else None
         for at, value in enumerate(self._values(rows, ctx)):
             if at % ROWS == ROWS - 1:
                 yield_point()
             if value is not None:
                 states = groups[at]
-                states[place] = step(states[place], value)
+                before = states[place]
+                state = states[place] = step(before, value)
+                if measured is not None and state is not before:
+                    measured.size += size_of(state) - size_of(before)
 
     def end(self, state: Any, ctx: Any) -> Any:
         return self._found.final(state)
@@ -136,18 +162,25 @@ class _Plain:
         self._found = found
         self._arguments = [compile_expression(arg, layout) for arg in call.args]
         self._filter = compile_optional(call.filter, layout)
+        self._is_wide = not is_narrow(call.type)
 
     def begin(self, ctx: Any, account: Account) -> Any:
         return self._found.init(ctx.eval) if self._found.needs_context else self._found.init()
 
-    def add(self, state: Any, rows: Sequence[Row], ctx: Any) -> Any:
+    def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any:
         found, arguments, wanted = self._found, self._arguments, self._filter
+        before = state
+        kept = growth.kept if growth is not None and self._is_wide and not found.folds else None
         for part in parts(rows):
             for row in part:
                 if wanted is None or wanted(row, ctx):
                     values = [argument(row, ctx) for argument in arguments]
                     if not (found.strict and None in values):
                         state = found.step(state, *values)
+                        if kept is not None:
+                            kept.append(tuple(values))
+        if self._is_wide and found.folds and growth is not None and state is not before:
+            growth.size += size_of(state) - size_of(before)
         return state
 
     def end(self, state: Any, ctx: Any) -> Any:
@@ -178,28 +211,24 @@ class _Direct:
 
 
 class _Collected:
-    """DISTINCT, ORDER BY, and ordered-set aggregates: the input is sorted first."""
+    """DISTINCT and ORDER BY: the input is sorted first."""
 
     def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
         self._found = found
         self._distinct = call.distinct
-        inputs = call.args
-        if found.ordered_set:
-            inputs = tuple(map(_sorted_value, call.order_by))
-        self._arguments = [compile_expression(arg, layout) for arg in inputs]
-        self._identity = key_function(inputs, layout)
+        self._arguments = [compile_expression(arg, layout) for arg in call.args]
         order_by = call.order_by
         if call.distinct:  # equal rows stand together then
-            order_by += tuple(tree.SortKey(arg, descending=False, nulls_first=False) for arg in inputs)
+            order_by += tuple(tree.SortKey(arg, descending=False, nulls_first=False) for arg in call.args)
         self._order = [order_key(key, layout) for key in order_by]
+        self._first_of_arguments = len(call.order_by)
         self._filter = compile_optional(call.filter, layout)
-        self._direct = _Direct(call, layout)
 
     def begin(self, ctx: Any, account: Account) -> MergeSort:
         return _collection(account)
 
-    def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any) -> MergeSort:
-        found, wanted, direct = self._found, self._filter, self._direct
+    def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> MergeSort:
+        found, wanted = self._found, self._filter
         for row in rows:
             yield_point()
             if wanted is not None and not wanted(row, ctx):
@@ -207,24 +236,67 @@ class _Collected:
             values = [argument(row, ctx) for argument in self._arguments]
             if found.strict and None in values:
                 continue
-            identity = self._identity(row, ctx) if self._distinct else None
-            state.rows.append(([order(row, ctx) for order in self._order], identity, values, direct.of_row(row, ctx)))
+            keys = [order(row, ctx) for order in self._order]
+            state.rows.append((keys, values))
+            if growth is not None:
+                growth.collected.append(tuple([key[-1] for key in keys] + values))
         return state
 
     def end(self, state: MergeSort, ctx: Any) -> Any:
         found = self._found
         result = found.init(ctx.eval) if found.needs_context else found.init()
         last: Any = None
-        given: Row | None = None
         for rows in state.ordered():
-            for _, identity, values, given in rows:  # noqa: B007 - those of any row are those of the group
+            for keys, values in rows:
                 yield_point()
-                if not self._distinct or identity != last:
+                if self._distinct:
+                    identity = keys[self._first_of_arguments :]
+                    if identity == last:
+                        continue
                     last = identity
-                    result = found.step(result, *values)
-        if found.ordered_set:
-            return found.final(result, *self._direct.of_group(given, ctx))
+                result = found.step(result, *values)
         return found.final(result)
+
+
+class _OrderedSet:
+    """Percentiles and mode, which read their sorted input once."""
+
+    def __init__(self, call: tree.AggregateCall, compute: OrderedSet, layout: Layout) -> None:
+        self._compute = compute
+        self._value = compile_expression(_sorted_value(call.order_by[0]), layout)
+        self._order = order_key(call.order_by[0], layout)
+        self._filter = compile_optional(call.filter, layout)
+        self._direct = _Direct(call, layout)
+
+    def begin(self, ctx: Any, account: Account) -> MergeSort:
+        return _collection(account)
+
+    def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> MergeSort:
+        for row in rows:
+            yield_point()
+            if self._filter is None or self._filter(row, ctx):
+                value = self._value(row, ctx)
+                if value is not None:
+                    key, given = self._order(row, ctx), self._direct.of_row(row, ctx)
+                    state.rows.append((key, value, given))
+                    if growth is not None:
+                        growth.collected.append((None if key[-1] is value else key[-1], value, given))
+        return state
+
+    def end(self, state: MergeSort, ctx: Any) -> Any:
+        count, batches = state.count, state.ordered()
+        first: list[Any] = next(batches) if count else []
+        direct = self._direct.of_group(first[0][2] if first else None, ctx)
+        return self._compute(_values_of(first, batches), count, *direct)
+
+
+def _values_of(first: list[Any], others: Iterator[list[Any]]) -> Iterator[Any]:
+    rows: list[Any] | None = first
+    while rows is not None:
+        for row in rows:
+            yield_point()
+            yield row[1]
+        rows = next(others, None)
 
 
 class _Hypothetical:
@@ -253,11 +325,14 @@ class _Hypothetical:
     def begin(self, ctx: Any, account: Account) -> MergeSort:
         return _collection(account)
 
-    def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any) -> MergeSort:
+    def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> MergeSort:
         for row in rows:
             yield_point()
             if self._filter is None or self._filter(row, ctx):
-                state.rows.append(([order(row, ctx) for order in self._order], self._direct.of_row(row, ctx)))
+                keys, given = [order(row, ctx) for order in self._order], self._direct.of_row(row, ctx)
+                state.rows.append((keys, given))
+                if growth is not None:
+                    growth.collected.append((given, *[key[-1] for key in keys]))
         return state
 
     def end(self, state: MergeSort, ctx: Any) -> Any:

@@ -15,7 +15,8 @@ from shardforge.sql.execute.expressions import Function, Layout, compile_conditi
 from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.paths.partitions import MayHold
-from shardforge.sql.types.registry import sort_key
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import find_type, sort_key
 
 RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
 
@@ -153,6 +154,19 @@ def _offset(expression: Expression, layout: Layout) -> int | None:
     while isinstance(expression, tree.Relabel):
         expression = expression.arg
     return layout.get(expression.column) if isinstance(expression, tree.ColumnRef) else None
+
+
+def is_narrow(oid: int) -> bool:
+    """Whether the values of a type are so small that nobody has to measure them."""
+    found = find_type(oid)
+    return oid == oids.NUMERIC or (found is not None and found.length > 0 and found.kind != "p")
+
+
+def key_takes_room(key: Expression, layout: Layout) -> bool:
+    """Whether what rows are compared by may be large, and is no part of the row."""
+    if not key.type or is_narrow(key.type):
+        return False
+    return _offset(key, layout) is None or sort_key(key.type) is not None
 
 
 def key_function(keys: Sequence[Expression], layout: Layout) -> Callable[[Row, Any], tuple[Any, ...]]:

@@ -12,7 +12,7 @@ import pytest
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
-from shardforge.sql.functions.aggregates.ordered_set import hypothetical_set
+from shardforge.sql.functions.aggregates.ordered_set import hypothetical_set, ordered_set
 from shardforge.sql.functions.aggregates.plain import aggregate
 from shardforge.sql.functions.aggregates.window import Partition, window_function
 from shardforge.sql.types import registry as types
@@ -42,20 +42,29 @@ def result_type(name: str, arg_types: tuple[int, ...]) -> int:
     return element
 
 
+def computed(name: str, arg_types: tuple[int, ...], rows: list[list[Any]], direct: list[Any]) -> Any:
+    if of_sorted := ordered_set(name, arg_types):
+        values = [value for (value,) in rows if value is not None]
+        return of_sorted(iter(values), len(values), *direct)
+    found = aggregate(name, arg_types, result_type(name, arg_types))
+    assert found is not None
+    state = found.init()
+    for row in rows:
+        if not (found.strict and None in row):
+            state = found.step(state, *row)
+    return found.final(state)
+
+
 def answer(case: dict[str, Any]) -> dict[str, Any]:
     arg_types = tuple(map(oid_of, case["t"]))
     inputs = [types.input_function(oid, SETTINGS) for oid in arg_types]
-    found = aggregate(case["g"], arg_types, result_type(case["g"], arg_types))
-    assert found is not None
     direct = [] if case.get("d") is None else [inputs[0](case["d"])]
     readers = inputs[len(direct) :]
+    rows = [
+        [None if text is None else read(text) for text, read in zip(row, readers, strict=True)] for row in case["rows"]
+    ]
     try:
-        state = found.init()
-        for row in case["rows"]:
-            values = [None if text is None else read(text) for text, read in zip(row, readers, strict=True)]
-            if not (found.strict and None in values):
-                state = found.step(state, *values)
-        result = found.final(state, *direct)
+        result = computed(case["g"], arg_types, rows, direct)
     except QueryError as error:
         return {"e": error.sqlstate, "m": error.message}
     write = types.output_function(result_type(case["g"], arg_types), SETTINGS)

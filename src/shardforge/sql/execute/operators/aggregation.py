@@ -2,7 +2,8 @@
 
 A batch is first divided among its groups; then each aggregate takes a group's rows in one go. Simple
 aggregates take the batch as it is, since most groups have few rows in it. When there is no memory for more groups,
-the rows of new ones wait on disk, divided by their keys, until those in memory have ended.
+the rows of new ones wait on disk, divided by their keys, until those in memory have ended. If the states in memory go
+on growing, the rows of their groups wait too, and each of these groups ends with the part that has its rows.
 """
 
 from __future__ import annotations
@@ -12,20 +13,25 @@ from collections.abc import Iterator, MutableMapping, Sequence
 from typing import Any, Final
 
 from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import ROWS, each, parts, yield_point
+from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.execute.accumulators import COLLECTED_BYTES, ByRow, accumulator
+from shardforge.sql.execute.accumulators import ByRow, Growth, accumulator
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.rows import project_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.row_files import Parts
-from shardforge.sql.execute.spilling.sizes import size_of
+from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.sql.types.registry import sort_key
 
 STATE_BYTES: Final = 200
+"""About the memory of a state without its wide values."""
+WRAPPING_BYTES: Final = 200
+"""About the memory of the lists and tuples around the keys and values of a collected row."""
+GROUPS_SORTED_MAX: Final = 64
+"""So many groups write what they have collected as sorted runs. The runs of more would be too short."""
 
 
 class Aggregate(Operator):
@@ -93,26 +99,47 @@ def _finished(groupings: list[_Groups]) -> Iterator[list[Row]]:
 class _Groups:
     """The groups of one grouping set, in one execution."""
 
-    def __init__(self, operator: Aggregate, places: Sequence[int], run: Run, account: Account, level: int = 0) -> None:
+    def __init__(
+        self, operator: Aggregate, places: Sequence[int], run: Run, account: Account, outer: _Groups | None = None
+    ) -> None:
         self._operator = operator
         self._places = places
         self._run = run
         self._account = account
-        self._level = level
+        self._outer = outer
+        """The groups for which these rows have waited."""
+        self._level: int = 0 if outer is None else outer._level + 1
         self._found: MutableMapping[Any, tuple[Row, list[Any]]] = {}
         """Key -> (the keys' values, a state for each call)."""
         self._later: Parts | None = None
         """Rows of groups that there was no room for."""
+        self._all_wait = False
+        """Whether the rows of the groups in memory go there too."""
+        self._size = 0
+        """The memory of keys and states, without that of collected rows."""
+        self._collected = 0
+        self._size_max = 0
+        """Once new groups wait, those in memory may grow to this size."""
+        self._has_runs: bool = outer is not None and outer._has_runs
+        self._growth = Growth()
+        self._new_keys: list[Row] = []
         self._left_out = [place for place in range(operator.width) if place not in places]
-        if not places and not level:
+        if not places:
             self._begin((), (None,) * operator.width)  # it is there without any row
 
     def _begin(self, key: Any, values: Row) -> list[Any]:
-        run, account = self._run, self._account
-        states = [call.begin(run, account) for call in self._operator.calls]
-        self._found[key] = values, states
-        account.keep_bytes(size_of(values) + STATE_BYTES * (1 + len(states)))
-        return states
+        group = None if self._outer is None else self._outer._handed_over(key)
+        if group is None:
+            run, account = self._run, self._account
+            group = values, [call.begin(run, account) for call in self._operator.calls]
+        self._found[key] = group
+        self._new_keys.append(values if key is values else values + key)
+        return group[1]
+
+    def _handed_over(self, key: Any) -> tuple[Row, list[Any]] | None:
+        """A group that had begun before its rows had to wait."""
+        group = self._found.pop(key, None)
+        return self._outer._handed_over(key) if group is None and self._outer is not None else group
 
     def add(self, batch: list[Row]) -> None:
         """Take rows."""
@@ -122,8 +149,29 @@ class _Groups:
         else:
             self._add_by_group(batch)
         self._found = roomy(self._found)
-        if self._account.is_full:
+        self._count()
+        if not self._all_wait and self._account.is_full:
             self._make_room()
+
+    def _count(self) -> None:
+        """Count what the last batch has added."""
+        growth, keys = self._growth, self._new_keys
+        size, collected = growth.size, 0
+        if keys:
+            size += size_of_rows(keys) + len(keys) * STATE_BYTES * (1 + len(self._operator.calls))
+            keys.clear()
+        if growth.kept:
+            size += size_of_rows(growth.kept)
+            growth.kept.clear()
+        if growth.collected:
+            collected = size_of_rows(growth.collected) + len(growth.collected) * WRAPPING_BYTES
+            growth.collected.clear()
+        growth.size = min(size, 0)  # memory that has become free is set against later growth
+        size = max(size, 0)
+        if size or collected:
+            self._size += size
+            self._collected += collected
+            self._account.keep_bytes(size + collected)
 
     def _add_by_row(self, batch: list[Row]) -> None:
         operator, run, known = self._operator, self._run, self._found.get
@@ -136,14 +184,14 @@ class _Groups:
             group: Any = known(key)
             groups.append(self._begin(key, values) if group is None else group[1])
         for place, call in enumerate(operator.by_row):
-            call.add_to_each(groups, place, batch, run)
+            call.add_to_each(groups, place, batch, run, self._growth)
 
     def _add_by_group(self, batch: list[Row]) -> None:
         found, calls, run = self._found, self._operator.calls, self._run
         late: list[Row] = []
         late_keys: list[Any] = []
         for key, (values, rows) in self._divided(batch).items():
-            group = found.get(key)
+            group = None if self._all_wait else found.get(key)
             if group is not None:
                 states = group[1]
             elif self._later is None:
@@ -153,11 +201,7 @@ class _Groups:
                 late_keys += [key] * len(rows)
                 continue
             for place, call in enumerate(calls):
-                state = states[place]
-                before = len(state.rows) if type(state) is MergeSort else 0
-                state = states[place] = call.add(state, rows, run)
-                if type(state) is MergeSort:
-                    self._account.keep_bytes(COLLECTED_BYTES * (len(state.rows) - before))
+                states[place] = call.add(states[place], rows, run, self._growth)
         if self._later is not None:
             self._later.add(late_keys, late)
 
@@ -196,40 +240,60 @@ class _Groups:
         )
 
     def _make_room(self) -> None:
-        """Collected rows go to disk. If that is not enough, no more groups begin."""
-        collected = False
-        size = 0
-        for values, states in each(self._found.values()):
-            size += size_of(values) + STATE_BYTES * (1 + len(states))
-            for state in states:
-                if type(state) is MergeSort and state.rows:
-                    state.spill()
-                    collected = True
-        if collected:
-            self._account.release()
-            self._account.keep_bytes(size)
-        if self._later is None and self._places and self._account.is_full:
+        """The collected rows of few groups go to disk. Else no more groups begin, and then no state grows."""
+        if self._collected and len(self._found) <= GROUPS_SORTED_MAX:
+            for _, states in self._found.values():
+                for state in states:
+                    if type(state) is MergeSort:
+                        state.spill()
+            self._collected, self._has_runs = 0, True
+            self._count_only(self._size)
+        if not self._places or not self._account.is_full:
+            return
+        size = self._size + self._collected
+        if self._later is None:
             self._later = Parts(self._account.file(), self._level)
+            self._size_max = size + size // 8
+        elif size > self._size_max and len(self._found) > 1:  # dividing the rows of one group gains nothing
+            self._all_wait = True
+
+    def _count_only(self, size: int) -> None:
+        self._account.release()
+        self._account.keep_bytes(size)
 
     def finished(self) -> Iterator[list[Row]]:
         """The rows of all groups."""
+        if not self._all_wait:
+            yield from self._ended()
+        if self._later is not None:
+            yield from self._of_parts(self._later)
+        if self._all_wait:
+            yield from self._ended()
+
+    def _of_parts(self, later: Parts) -> Iterator[list[Row]]:
+        size, begun = self._size + self._collected, len(self._found)
+        for part in later:
+            with Account(self._run) as account:
+                inner = _Groups(self._operator, self._places, self._run, account, self)
+                for batch in part:
+                    inner.add(batch)
+                yield from inner.finished()
+            if begun:
+                self._count_only(size * len(self._found) // begun)
+
+    def _ended(self) -> Iterator[list[Row]]:
+        """The rows of the groups that are in memory, which they leave."""
         calls, run, masks = self._operator.calls, self._run, self._operator.masks(self._places)
+        most = 1 if self._has_runs else BATCH_ROWS  # a value that is made of runs may be as large as they are
         out: list[Row] = []
         for values, states in self._found.values():
             yield_point()
             out.append((*values, *[call.end(state, run) for call, state in zip(calls, states, strict=True)], *masks))
-            if len(out) >= BATCH_ROWS:
+            states.clear()
+            if len(out) >= most:
                 yield out
                 out = []
-        if out:
-            yield out
-        if self._later is None:
-            return
         self._found = {}
         self._account.release()
-        for part in self._later:
-            with Account(run) as account:
-                inner = _Groups(self._operator, self._places, run, account, self._level + 1)
-                for batch in part:
-                    inner.add(batch)
-                yield from inner.finished()
+        if out:
+            yield out

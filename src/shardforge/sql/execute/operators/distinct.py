@@ -6,27 +6,36 @@ Beyond the memory that there is, rows are divided by their keys on disk, and eac
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
+from itertools import islice
 from operator import itemgetter
-from typing import Any
+from typing import Any, Final
 
-from shardforge.scheduler.chunks import frozen
-from shardforge.scheduler.hashtables import roomy
-from shardforge.scheduler.yielding import each, yield_point
+from shardforge.scheduler.hashtables import ENTRY_BYTES, roomy
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, one_batch
 from shardforge.sql.execute.operators.basic import Appended, Operator
 from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.rows import key_function, row_key_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.row_files import Parts
-from shardforge.sql.execute.spilling.sizes import size_of
+from shardforge.sql.execute.spilling.sizes import size_of_rows
 
 _NUMBER = itemgetter(0)
+LEVELS_MAX: Final = 8
+"""Keys that are still together after so many divisions have equal hashes."""
 
 
 Keys = Callable[[list[Row]], Sequence[Any]]
 """Rows to what they are compared by."""
+
+
+def _has_room(account: Account, new_keys: list[Any]) -> bool:
+    """Count the new keys of a table. False: there is no room for more."""
+    if new_keys:
+        account.keep_bytes(size_of_rows(new_keys) + ENTRY_BYTES * len(new_keys))
+    return not account.is_full
 
 
 class _FirstRows:
@@ -48,12 +57,14 @@ class _FirstRows:
             new = [(key, row) for key, row in zip(keys, rows, strict=True) if key not in seen]
             self._later.add([key for key, _ in new], [row for _, row in new])
             return fresh
+        new_keys: list[Any] = []
         for key, row in zip(keys, rows, strict=True):
             if key not in seen:
                 seen[key] = None
+                new_keys.append(key)
                 fresh.append(row)
         self._seen = roomy(seen)
-        if not self._account.keep(fresh):
+        if not _has_room(self._account, new_keys):
             self._later = Parts(self._account.file(), self._level)
         return fresh
 
@@ -128,10 +139,8 @@ class _FirstsInOrder(Staged):
     def _late(self) -> Iterator[list[Row]]:
         late = MergeSort(sort_by_first, _NUMBER, self._sorting.file)
         for pairs in self._firsts.others():
-            late.rows.extend(pairs)
-            if not self._sorting.keep(pairs):
-                late.spill()
-                self._sorting.release()
+            late.add(pairs, self._sorting)
+        late.finish(self._sorting)
         for pairs in late.ordered():
             yield [row for _, row in pairs]
 
@@ -204,7 +213,7 @@ class _Counted:
         self._intersect = intersect
         self._level = level
         self._counts: MutableMapping[Any, int] = {}
-        self._seen: MutableMapping[Any, None] = {}
+        """Without ALL, a key counts once: INTERSECT takes it away when its row has gone out, and EXCEPT adds it."""
         self._rights: Parts | None = None
         self._lefts: Parts | None = None
 
@@ -213,21 +222,27 @@ class _Counted:
         if self._rights is not None:
             self._rights.add(keys, keys)
             return
-        counts, before = self._counts, len(self._counts)
+        counts = self._counts
+        new_keys: list[Any] = []
         for key in keys:
-            counts[key] = counts.get(key, 0) + 1
-        self._counts = roomy(counts)
-        if keys:
-            self._account.keep_bytes((len(counts) - before) * size_of(keys[0]))
-            if self._account.is_full:
-                self._divide()
+            count = counts.get(key, 0)
+            if not count:
+                new_keys.append(key)
+            counts[key] = count + 1 if self._all else 1
+        self._added(new_keys)
+
+    def _added(self, new_keys: list[Any]) -> None:
+        self._counts = roomy(self._counts)
+        if not _has_room(self._account, new_keys) and len(self._counts) > 1 and self._level < LEVELS_MAX:
+            self._divide()
 
     def _divide(self) -> None:
         """From now on, rows go to disk."""
-        self._rights = Parts(self._account.file(), self._level)
+        rights = self._rights = Parts(self._account.file(), self._level)
         self._lefts = Parts(self._account.file(), self._level)
-        keys = frozen(key for key, count in each(self._counts.items()) for _ in each(range(count if self._all else 1)))
-        self._rights.add(keys, keys)
+        keys = _as_often(self._counts)
+        while some := list(islice(keys, BATCH_ROWS)):
+            rights.add(some, some)
         self._counts = {}
         self._account.release()
 
@@ -236,21 +251,25 @@ class _Counted:
         if self._lefts is not None:
             self._lefts.add(keys, list(zip(keys, rows, strict=True)))
             return []
-        found = [row for key, row in zip(keys, rows, strict=True) if self._stays(key)]
-        self._account.keep(() if self._all else found)  # their keys are remembered
-        self._seen = roomy(self._seen)
+        if self._all or self._intersect:
+            return [row for key, row in zip(keys, rows, strict=True) if self._takes(key) is self._intersect]
+        counts = self._counts
+        found: list[Row] = []
+        new_keys: list[Any] = []
+        for key, row in zip(keys, rows, strict=True):
+            if key not in counts:
+                counts[key] = 1
+                new_keys.append(key)
+                found.append(row)
+        self._added(new_keys)
         return found
 
-    def _stays(self, key: Any) -> bool:
-        if self._all:
-            found = self._counts.get(key, 0) > 0
-            if found:
-                self._counts[key] -= 1
-            return found is self._intersect
-        if key in self._seen or (key in self._counts) is not self._intersect:
-            return False
-        self._seen[key] = None
-        return True
+    def _takes(self, key: Any) -> bool:
+        """Use up a row of the right, if there is one with this key."""
+        count = self._counts.get(key, 0)
+        if count:
+            self._counts[key] = count - 1
+        return count > 0
 
     def others(self) -> Iterator[list[Row]]:
         """The others."""
@@ -267,3 +286,10 @@ class _Counted:
             for pairs in lefts:
                 yield inner.kept([key for key, _ in pairs], [row for _, row in pairs])
             yield from inner.others()
+
+
+def _as_often(counts: MutableMapping[Any, int]) -> Iterator[Any]:
+    """Each key as often as it counts."""
+    for key, count in counts.items():
+        for _ in range(count):
+            yield key

@@ -21,8 +21,9 @@ from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Pace, Ratio
 from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators.basic import Operator, goal_of_left
 from shardforge.sql.execute.operators.scans import Correlated
-from shardforge.sql.execute.rows import has_effects, join_keys_function
+from shardforge.sql.execute.rows import has_effects, join_keys_function, key_takes_room
 from shardforge.sql.execute.spilling.row_files import KeptRows, Parts, RowFile
+from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.sql.plan.comparisons import without_relabel
 
 PROBE_ROWS = 64
@@ -32,6 +33,8 @@ NARROWING_MAX = 500
 """Rows of one side that tell which rows of a catalog table are needed."""
 PARTNERS_MAX = 64
 """Where no key has more rows, a portion of left rows is joined in one go."""
+KEY_BYTES = 110
+"""What a table takes for each key: an entry, and a list of rows."""
 
 Table: TypeAlias = MutableMapping[Any, list[Row]]
 """The right side by key."""
@@ -72,6 +75,7 @@ class _Join(Operator):
         self._right = right
         self._matching = matching(condition, layout_of(left.columns + right.columns))
         self.has_effects = has_effects(condition)
+        self._keys_take_room = False
         self._left_nulls = (None,) * len(left.columns)
         self._right_nulls = (None,) * len(right.columns)
 
@@ -89,9 +93,10 @@ class _Join(Operator):
     def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
         """The same of the right side."""
 
-    def _filled(self, table: Table, rows: list[Row], run: Run) -> Table:
+    def _filled(self, table: Table, rows: list[Row], run: Run, account: Account) -> Table:
         """Add rows of the right side. Those without a key join nothing, but a full join gives them out."""
-        for key, row in zip(self._right_keys(rows, run), rows, strict=True):
+        keys, before = self._right_keys(rows, run), len(table)
+        for key, row in zip(keys, rows, strict=True):
             found = table.get(key)
             if found is not None:
                 found.append(row)
@@ -99,6 +104,10 @@ class _Join(Operator):
                     table[key] = Pile(found)
             elif key is not None or self._kind == "full":
                 table[key] = [row]
+        size, new = size_of_rows(rows), len(table) - before
+        if self._keys_take_room and new:
+            size += size_of_rows([(key,) for key in keys]) * new // len(rows)
+        account.keep_bytes(size + new * KEY_BYTES)
         return roomy(table)
 
     def first_scan(self) -> Operator | None:
@@ -170,6 +179,7 @@ class _Join(Operator):
                 yield out
             if kind == "full":
                 yield from self._alone(table.values(), met)
+            table = {}
         if kind in ("left", "full", "anti"):
             nulls = () if kind == "anti" else self._right_nulls
             at = 0
@@ -185,8 +195,8 @@ class _Join(Operator):
         table: Table = {}
         with Account(run) as account:
             for batch in rights:
-                table = self._filled(table, batch, run)
-                if not account.keep(batch):
+                table = self._filled(table, batch, run, account)
+                if account.is_full:
                     yield table
                     table = {}
                     account.release()
@@ -210,6 +220,7 @@ class HashJoin(_Join):
         super().__init__(kind, columns, left, right, condition)
         self._keys_of_left = join_keys_function(left_keys, left.layout)
         self._keys_of_right = join_keys_function(right_keys, right.layout)
+        self._keys_take_room = any(key_takes_room(key, right.layout) for key in right_keys)
         self._plain = condition is None
         columns_of_keys = [
             (ours.column, theirs.column)
@@ -255,9 +266,9 @@ class HashJoin(_Join):
                 if divided is not None:
                     divided.add(self._right_keys(batch, run), batch)
                     continue
-                table = self._filled(table, batch, run)
+                table = self._filled(table, batch, run, account)
                 yield_point()
-                if not account.keep(batch):
+                if account.is_full:
                     divided = Parts(account.file())
                     keyed = _keyed(table)
                     while some := list(islice(keyed, BATCH_ROWS)):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
@@ -20,13 +20,16 @@ from shardforge.sql.execute.expressions import (
 from shardforge.sql.execute.expressions.core import Layout
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of, put_in_order
-from shardforge.sql.execute.rows import project_function, values_function
+from shardforge.sql.execute.rows import key_takes_room, may_wait, project_function, values_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
+from shardforge.sql.execute.spilling.sizes import size_of
 from shardforge.sql.types.registry import sort_key
 
 Top = tuple[Function | None, Function | None]
 TOP_ROWS_MAX = 10_000
 """A LIMIT up to this keeps only the best rows so far; beyond it everything is sorted."""
+ROWS_OF_A_SAMPLE: Final = 64
+"""The key of one among so many rows is made only to be measured."""
 
 
 class Descending:
@@ -46,6 +49,9 @@ class Descending:
     def __hash__(self) -> int:
         return hash(self.key)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Descending, (self.key,)
+
 
 def order_key(key: tree.SortKey, layout: Layout) -> Function:
     """(row, ctx) -> what to sort by, NULLs in their place, ascending whatever the key's direction."""
@@ -53,15 +59,51 @@ def order_key(key: tree.SortKey, layout: Layout) -> Function:
     return lambda row, ctx: by.place(row, ctx)
 
 
-def sorter(keys: Sequence[tree.SortKey], layout: Layout) -> Callable[[list[Row], Any], None]:
-    """Sorts rows in place, stably: one pass for each key, the last key first."""
-    passes = [_SortKey(key, layout) for key in reversed(keys)]
-    return lambda rows, ctx: _sort(passes, rows, ctx)
+class Order:
+    """The keys of an order, compiled."""
 
+    def __init__(self, keys: Sequence[tree.SortKey], layout: Layout) -> None:
+        self.keys = [_SortKey(key, layout) for key in keys]
+        self._measured = [
+            compiled
+            for key, compiled in zip(keys, self.keys, strict=True)
+            if key_takes_room(key.expression, layout) and not may_wait(key.expression)
+        ]
 
-def _sort(passes: list[_SortKey], rows: list[Row], ctx: Any) -> None:
-    for key in passes:
-        key.sort(rows, ctx)
+    def sort(self, rows: list[Row], ctx: Any) -> None:
+        """Sort rows in place, stably: one pass for each key, the last key first."""
+        for key in reversed(self.keys):
+            key.sort(rows, ctx)
+
+    def merge_sort(self, run: Run, account: Account) -> MergeSort:
+        """An empty sort in this order."""
+        keys = self.keys
+        return MergeSort(
+            lambda rows: self.sort(rows, run), lambda row: [key.place(row, run) for key in keys], account.file
+        )
+
+    def count_keys(self, rows: list[Row], run: Run, account: Account) -> None:
+        """Count the memory that the keys of these rows will take during their sort."""
+        if self._measured and rows:
+            samples = len(rows) // ROWS_OF_A_SAMPLE + 1
+            size = 0
+            for number in range(1, samples + 1):
+                row = rows[number * 40_503 % 65_537 % len(rows)]  # scattered, as data often has a period
+                for key in self._measured:
+                    size += key.size(row, run)
+            account.keep_bytes(size * len(rows) // samples)
+
+    async def of_all(self, source: Cursor, run: Run, account: Account) -> MergeSort:
+        """All rows of a cursor, which it closes."""
+        found = self.merge_sort(run, account)
+        try:
+            while (batch := await source.next(ALL_ROWS)) is not None:
+                self.count_keys(batch, run, account)
+                found.add(batch, account)
+        finally:
+            source.close()
+        found.finish(account)
+        return found
 
 
 class _SortKey:
@@ -82,6 +124,15 @@ class _SortKey:
         if self._transform is not None:
             value = self._transform(value)
         return (1, Descending(value) if self._descending else value)
+
+    def size(self, row: Row, ctx: Any) -> int:
+        """The memory of a row's key, with what a value keeps of the work, as jsonb keeps its tree."""
+        value = self._value(row, ctx)
+        if value is None or self._transform is None:
+            return size_of(value)
+        before = size_of(value)
+        size = size_of(self._transform(value))
+        return max(size, size_of(value) - before)
 
     def _comparable(self, rows: Sequence[Row], ctx: Any) -> list[Any]:
         values, transform = self._values(rows, ctx), self._transform
@@ -138,26 +189,54 @@ class _FirstRows:
                 tree.SortKey(tree.ColumnRef(ColumnId(place), key.expression.type), key.descending, key.nulls_first)
                 for place, key in enumerate(keys)
             ]
-        self._passes = [_SortKey(key, layout) for key in reversed(keys)]
+        self._order = Order(keys, layout)
 
-    async def of(self, source: Cursor, wanted: int, run: Run) -> list[Row]:
+    async def of(self, source: Cursor, wanted: int, run: Run, account: Account) -> Iterator[list[Row]]:
         """So many first rows of a cursor, equal ones as they came. It closes the cursor."""
+        order = self._order
         best: list[Row] = []
+        uncounted: list[Row] = []  # until more rows come, so that a small query counts nothing
         last: Row | None = None
+        spilled: MergeSort | None = None
         try:
             while (batch := await source.next(ALL_ROWS)) is not None:
+                order.count_keys(uncounted, run, account)
+                if uncounted and not account.keep(uncounted):
+                    if spilled is None:
+                        spilled = order.merge_sort(run, account)
+                    spilled.rows.extend(best)
+                    spilled.spill()
+                    best = []
+                    account.release()
                 if self._computed is not None:
                     batch = [row + values for row, values in zip(batch, self._computed(batch, run), strict=True)]
-                best += batch if last is None else self._passes[-1].not_behind(batch, last, run)
+                uncounted = batch if last is None else order.keys[0].not_behind(batch, last, run)
+                best += uncounted
                 if len(best) > 2 * wanted:
-                    _sort(self._passes, best, run)
+                    order.sort(best, run)
                     del best[wanted:]
-                    last = best[-1] if best and self._passes else None
+                    last = best[-1] if best and order.keys else None
+                    account.release()
+                    uncounted = best
                 yield_point()
         finally:
             source.close()
-        _sort(self._passes, best, run)
-        return best[:wanted] if self._computed is None else [row[: self._width] for row in best[:wanted]]
+        if spilled is None:
+            order.sort(best, run)
+            return chunks(self._as_given(best[:wanted]))
+        spilled.rows.extend(best)
+        spilled.finish(account)
+        return self._merged(spilled, wanted)
+
+    def _merged(self, spilled: MergeSort, wanted: int) -> Iterator[list[Row]]:
+        for rows in spilled.ordered():
+            yield self._as_given(rows[:wanted])
+            wanted -= len(rows)
+            if wanted <= 0:
+                return
+
+    def _as_given(self, rows: list[Row]) -> list[Row]:
+        return rows if self._computed is None else [row[: self._width] for row in rows]
 
 
 def compiled_top(top: tuple[Expression | None, Expression | None]) -> Top:
@@ -185,8 +264,7 @@ class Sort(Operator):
     ) -> None:
         super().__init__(source.columns)
         self._source = source
-        self._sort = sorter(keys, source.layout)
-        self._keys = [order_key(key, source.layout) for key in keys]
+        self._order = Order(keys, source.layout)
         self._top = None if top is None else compiled_top(top)
         self._first = None if top is None else _FirstRows(source, keys)
 
@@ -200,10 +278,8 @@ class Sort(Operator):
         """The batches of one execution."""
         wanted = None if self._top is None else first_rows(self._top, run)
         if wanted is not None and self._first is not None:
-            return chunks(await self._first.of(self._source.open(run), wanted, run))
-        keys = self._keys
-        found = MergeSort(lambda rows: self._sort(rows, run), lambda row: [key(row, run) for key in keys], account.file)
-        await found.take(self._source.open(run), account)
+            return await self._first.of(self._source.open(run), wanted, run, account)
+        found = await self._order.of_all(self._source.open(run), run, account)
         return found.ordered()
 
 

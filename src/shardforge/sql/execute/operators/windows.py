@@ -10,7 +10,7 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import repeat
-from typing import Any
+from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
@@ -18,15 +18,18 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import accumulator
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
-from shardforge.sql.execute.cursors import Cursor, Staged
+from shardforge.sql.execute.cursors import Cursor, Staged, chunks
 from shardforge.sql.execute.expressions import Function, Layout
 from shardforge.sql.execute.frames import FrameFinder
 from shardforge.sql.execute.operators.basic import Operator
-from shardforge.sql.execute.operators.sorting import order_key, sorter
+from shardforge.sql.execute.operators.sorting import Order, order_key
 from shardforge.sql.execute.rows import key_function, row_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.functions.aggregates.window import Partition, window_function
+
+BOUNDS_BYTES: Final = 16
+"""The memory of two row numbers. Each row has them for its peers, and for its frame in each call."""
 
 Compute = Callable[[Sequence[Row], "Peers", Any], Iterable[Any]]
 """(a partition's rows, their peers, ctx) -> a value for each row, made when it is asked for."""
@@ -71,9 +74,8 @@ class Window(Operator):
         layout = source.layout
         self._partition = key_function(partition_by, layout) if partition_by else None
         by = [tree.SortKey(key, descending=False, nulls_first=False) for key in partition_by]
-        self._sort = sorter([*by, *order_by], layout)
-        self._place = [order_key(key, layout) for key in (*by, *order_by)]
-        self._order = self._place[len(by) :]
+        self._sorted_by = Order([*by, *order_by], layout)
+        self._order = [order_key(key, layout) for key in order_by]
         self._frames = FrameFinder(frame, order_by, layout)
         self._calls = [self._compiled(call, layout) for call in calls]
 
@@ -115,11 +117,12 @@ class Window(Operator):
         def grown(rows: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
             ends = self._frames.bounds(rows, peers.start, peers.end, run).last
             state, done, last, value = compiled.begin(run, run.account), 0, -1, None
+            step = _rows_at_once(rows)
             for end in ends:
                 yield_point()
                 if end != last:
-                    for start in range(done, end, BATCH_ROWS):
-                        state = compiled.add(state, rows[start : min(start + BATCH_ROWS, end)], run)
+                    for start in range(done, end, step):
+                        state = compiled.add(state, rows[start : min(start + step, end)], run, None)
                         yield_point()
                     done, last = max(done, end), end
                     value = compiled.end(state, run)
@@ -128,13 +131,14 @@ class Window(Operator):
         def afresh(rows: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
             frame_of = self._frames.finder(rows, peers.start, peers.end, run)
             remembered: tuple[Sequence[int], Any] | None = None
+            step = _rows_at_once(rows)
             for at in range(len(rows)):
                 yield_point()
                 frame = frame_of(at)
                 if remembered is None or remembered[0] != frame:
                     state = compiled.begin(run, run.account)
-                    for start in range(0, len(frame), BATCH_ROWS):
-                        state = compiled.add(state, [rows[i] for i in frame[start : start + BATCH_ROWS]], run)
+                    for start in range(0, len(frame), step):
+                        state = compiled.add(state, [rows[i] for i in frame[start : start + step]], run, None)
                         yield_point()
                     remembered = (frame, compiled.end(state, run))
                 yield remembered[1]
@@ -149,25 +153,26 @@ class Window(Operator):
 
     async def sorted_rows(self, run: Run, account: Account) -> MergeSort:
         """All rows of the source."""
-        place = self._place
-        found = MergeSort(
-            lambda rows: self._sort(rows, run), lambda row: [key(row, run) for key in place], account.file
-        )
-        await found.take(self._source.open(run), account)
-        return found
+        return await self._sorted_by.of_all(self._source.open(run), run, account)
 
     def computed(self, found: MergeSort, run: Run, partitions: Account) -> Iterator[list[Row]]:
         """The rows with their new values."""
-        for rows in self._partitions(found, run, partitions):
+        for kept in self._partitions(found, run, partitions):
             yield_point()
-            peers = Peers([order(row, run) for order in self._order] for row in rows)
-            results = [iter(compute(rows, peers, run)) for compute in self._calls]
-            for start in range(0, len(rows), BATCH_ROWS):
-                portion = rows[start : start + BATCH_ROWS]
-                yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
+            if kept.count > BATCH_ROWS:
+                partitions.keep_bytes(kept.count * BOUNDS_BYTES * (1 + len(self._calls)))
+            yield from self._of_partition(kept, run)
+            del kept  # or it would stay while the next one is read
             partitions.release()
 
-    def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[Sequence[Row]]:
+    def _of_partition(self, kept: KeptRows, run: Run) -> Iterator[list[Row]]:
+        rows = kept.as_sequence()
+        peers = Peers([order(row, run) for order in self._order] for row in rows)
+        results = [iter(compute(rows, peers, run)) for compute in self._calls]
+        for portion in chunks(rows) if kept.file is None else kept.file:
+            yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
+
+    def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[KeptRows]:
         """The rows of one partition after the other, in their order."""
         where = account if found.on_disk else None
         kept, last = KeptRows(where), None
@@ -176,12 +181,17 @@ class Window(Operator):
             for at, key in enumerate(self._partition(row, run) for row in batch) if self._partition else ():
                 if key != last and (kept.count or at > start):
                     kept.add(batch[start:at])
-                    yield kept.as_sequence()
+                    yield kept
                     kept, start = KeptRows(where), at
                 last = key
             kept.add(batch[start:])
         if kept.count:
-            yield kept.as_sequence()
+            yield kept
+
+
+def _rows_at_once(rows: Sequence[Row]) -> int:
+    """How many rows an aggregate takes in one go. Those that come from a file may be wide, and take new memory."""
+    return BATCH_ROWS if isinstance(rows, list) else ROWS
 
 
 class _Windowed(Staged):

@@ -9,12 +9,16 @@ from typing import Any, Final
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.context import BATCH_ROWS, Account
-from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
-from shardforge.sql.execute.spilling.row_files import RowFile
+from shardforge.sql.execute.spilling.row_files import BLOCK_BYTES, RowFile
+from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import SpillFile
 
 RUNS_MAX: Final = 64
-"""Runs that are merged at once: a block of each is in memory."""
+"""The most runs that are merged at once: a block of each is in memory."""
+MERGE_BYTES_MIN: Final = 1024 * 1024
+"""A merge takes as much memory as the largest run has taken, or else so much."""
+SAMPLE_ROWS: Final = 256
+"""About so many rows of a run tell its size."""
 
 
 class MergeSort:
@@ -24,7 +28,7 @@ class MergeSort:
     adds rows says when they have to leave the memory.
     """
 
-    __slots__ = ("_file", "_key", "_runs", "_sort", "rows")
+    __slots__ = ("_file", "_key", "_room", "_row_bytes", "_runs", "_sort", "rows")
 
     def __init__(
         self, sort: Callable[[list[Any]], None], key: Callable[[Any], Any], file: Callable[[], SpillFile]
@@ -35,29 +39,49 @@ class MergeSort:
         self._key = key
         self._file = file
         self._runs: list[RowFile] = []
+        self._room = MERGE_BYTES_MIN
+        self._row_bytes = 0
+        """The mean size of a row, in the run with the widest ones."""
 
     @property
     def on_disk(self) -> bool:
         """Whether rows have left the memory."""
         return bool(self._runs)
 
-    async def take(self, source: Cursor, account: Account) -> None:
-        """Take all rows of a cursor, and close it. What does not fit into the account's memory goes to disk."""
-        try:
-            while (batch := await source.next(ALL_ROWS)) is not None:
-                self.rows.extend(batch)
-                if not account.keep(batch):
-                    self.spill()
-                    account.release()
-        finally:
-            source.close()
+    @property
+    def count(self) -> int:
+        """How many rows it has."""
+        return len(self.rows) + sum([run.count for run in self._runs])
+
+    def add(self, rows: list[Any], account: Account) -> None:
+        """Take rows. What does not fit into the account's memory goes to disk."""
+        self.rows.extend(rows)
+        if not account.keep(rows):
+            self.spill()
+            account.release()
+
+    def finish(self, account: Account) -> None:
+        """No more rows will come. If some are on disk, the account has only the memory of the merge from now on."""
+        if self._runs:
+            self.spill()
+            account.release()
+            account.keep_bytes(min(len(self._runs), self._runs_at_once()) * max(self._block_bytes(), self._row_bytes))
+
+    def _block_bytes(self) -> int:
+        return min(self._room // RUNS_MAX, BLOCK_BYTES)
+
+    def _runs_at_once(self) -> int:
+        return max(min(self._room // max(self._block_bytes(), self._row_bytes), RUNS_MAX), 2)
 
     def spill(self) -> None:
         """Write what is in memory."""
         rows, self.rows = self.rows, Pile()
         if rows:
             self._sort(rows)
-            run = RowFile(self._file())
+            sample = rows[:: len(rows) // SAMPLE_ROWS | 1]
+            size = size_of_rows(sample) * len(rows) // len(sample)
+            self._room, self._row_bytes = max(self._room, size), max(self._row_bytes, size // len(rows))
+            run = RowFile(self._file(), self._block_bytes())
             for start in range(0, len(rows), BATCH_ROWS):
                 run.add(rows[start : start + BATCH_ROWS])
             run.finish()
@@ -72,14 +96,13 @@ class MergeSort:
                 yield rows[start : start + BATCH_ROWS]
             return
         self.spill()
-        while len(self._runs) > RUNS_MAX:
-            self._runs = [
-                self._merged(self._runs[start : start + RUNS_MAX]) for start in range(0, len(self._runs), RUNS_MAX)
-            ]
+        most = self._runs_at_once()
+        while len(self._runs) > most:
+            self._runs = [self._merged(self._runs[start : start + most]) for start in range(0, len(self._runs), most)]
         yield from self._merge(self._runs)
 
     def _merged(self, runs: Sequence[RowFile]) -> RowFile:
-        merged = RowFile(self._file())
+        merged = RowFile(self._file(), self._block_bytes())
         for rows in self._merge(runs):
             merged.add(rows)
         merged.finish()
@@ -90,8 +113,9 @@ class MergeSort:
 
         Sorting finds that it consists of sorted parts, and so merges them.
         """
-        key, sources = self._key, [iter(run) for run in runs]
+        key, sources = self._key, [_blocks_of(run) for run in runs]
         blocks = [next(source) for source in sources]
+        heads = [key(block[0]) for block in blocks]
         ends = [key(block[-1]) for block in blocks]
         while blocks:
             first = min(range(len(ends)), key=ends.__getitem__)
@@ -100,15 +124,28 @@ class MergeSort:
                 if number == first:
                     due += block
                     continue
+                is_behind = end < heads[number] if number < first else not heads[number] < end
+                if is_behind:
+                    continue
                 # Rows of later runs come behind equal ones of the first, of which there may be more.
                 cut = (bisect_right if number < first else bisect_left)(block, end, key=key)
                 due += block[:cut]
                 del block[:cut]
+                heads[number] = key(block[0])
             self._sort(due)
             yield_point()
             yield due
             following = next(sources[first], None)
             if following is None:
-                del sources[first], blocks[first], ends[first]
+                del sources[first], blocks[first], heads[first], ends[first]
             else:
-                blocks[first], ends[first] = following, key(following[-1])
+                blocks[first], heads[first], ends[first] = following, key(following[0]), key(following[-1])
+
+
+def _blocks_of(run: RowFile) -> Iterator[list[Any]]:
+    """One block at a time. The file's own iterator reads ahead, which would add up over the runs."""
+    number, left = 0, run.count
+    while left:
+        rows = run.block(number)
+        number, left = number + 1, left - len(rows)
+        yield rows

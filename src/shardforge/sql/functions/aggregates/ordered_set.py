@@ -1,25 +1,39 @@
 """Ordered-set aggregates (percentile_cont, percentile_disc, mode) and hypothetical-set ones (rank ... WITHIN GROUP).
 
-Their input arrives sorted by the WITHIN GROUP order, without NULLs. A hypothetical-set aggregate is a function of
-how many rows come before the hypothetical one. Source: PostgreSQL 15, src/backend/utils/adt/orderedsetaggs.c.
+Their input arrives sorted by the WITHIN GROUP order, without NULLs. It may be larger than the memory, so it is read
+once and not kept. A hypothetical-set aggregate is a function of how many rows come before the hypothetical one.
+Source: PostgreSQL 15, src/backend/utils/adt/orderedsetaggs.c.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import groupby
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import each
-from shardforge.sql.functions.aggregates.plain import AggregateImplementation, append, by_source, implements_aggregate
+from shardforge.sql.functions.aggregates.plain import by_source
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_array, sort_key
 from shardforge.sql.types.values import Array
 
-Pick = Callable[[list[Any], float], Any]
+OrderedSet = Callable[..., Any]
+"""(an iterator over the sorted values, their number, *direct arguments) -> the result."""
+Between = Callable[[Any, Any, float], Any]
+
+
+def ordered_set(name: str, arg_types: tuple[int, ...]) -> OrderedSet | None:
+    """The implementation of an ordered-set aggregate, or None. The types of direct arguments come first."""
+    if name == "mode":
+        return _mode(arg_types[0])
+    if name == "percentile_disc":
+        return _percentile(None, arg_types[0])
+    if name == "percentile_cont":
+        between = {oids.FLOAT8: _between_floats, oids.INTERVAL: _between_intervals}.get(arg_types[1])
+        return None if between is None else _percentile(between, arg_types[0])
+    return None
 
 
 def _checked(fraction: float) -> float:
@@ -28,19 +42,11 @@ def _checked(fraction: float) -> float:
     return fraction
 
 
-def _discrete(values: list[Any], fraction: float) -> Any:
-    return values[max(math.ceil(fraction * len(values)), 1) - 1]
-
-
-def _interpolator(low_to_high: Callable[[Any, Any, float], Any]) -> Pick:
-    def pick(values: list[Any], fraction: float) -> Any:
-        row = fraction * (len(values) - 1)
-        first, second = math.floor(row), math.ceil(row)
-        if first == second:
-            return values[first]
-        return low_to_high(values[first], values[second], row - first)
-
-    return pick
+def _values_at(values: Iterator[Any], places: Iterable[float]) -> Mapping[int, Any]:
+    """The values at these places, and on both sides of a place that is no whole number."""
+    wanted = {rounded(place) for place in places for rounded in (math.floor, math.ceil)}
+    numbered = zip(range(max(wanted, default=-1) + 1), values, strict=False)
+    return {at: value for at, value in numbered if at in wanted}
 
 
 def _between_floats(low: float, high: float, proportion: float) -> float:
@@ -52,51 +58,48 @@ def _between_intervals(low: Any, high: Any, proportion: float) -> Any:
     return add(low, multiply(subtract(high, low), proportion))
 
 
-def _percentile(pick: Pick, direct_type: int) -> AggregateImplementation:
-    def final(values: list[Any] | None, fraction: float | None) -> Any:
+def _percentile(between: Between | None, direct_type: int) -> OrderedSet:
+    """percentile_cont, which finds a value `between` two others, or else percentile_disc."""
+
+    def place_of(fraction: float, count: int) -> float:
+        _checked(fraction)
+        return max(math.ceil(fraction * count), 1) - 1 if between is None else fraction * (count - 1)
+
+    def picked(known: Mapping[int, Any], place: float) -> Any:
+        first, second = math.floor(place), math.ceil(place)
+        if between is None or first == second:
+            return known[first]
+        return between(known[first], known[second], place - first)
+
+    def one(values: Iterator[Any], count: int, fraction: float | None) -> Any:
         if fraction is None:
             return None
-        _checked(fraction)
-        return pick(values, fraction) if values else None
+        place = place_of(fraction, count)
+        return picked(_values_at(values, [place]), place) if count else None
 
-    def final_many(values: list[Any] | None, fractions: Array | None) -> Any:
-        if fractions is None or not values:
+    def many(values: Iterator[Any], count: int, fractions: Array | None) -> Any:
+        if fractions is None or not count:
             return None
-        picked = (None if fraction is None else pick(values, _checked(fraction)) for fraction in fractions.elements)
-        return Array(picked, fractions.dims, fractions.lower)
+        places = [None if fraction is None else place_of(fraction, count) for fraction in each(fractions.elements)]
+        known = _values_at(values, (place for place in each(places) if place is not None))
+        found = (None if place is None else picked(known, place) for place in each(places))
+        return Array(found, fractions.dims, fractions.lower)
 
-    return AggregateImplementation(
-        lambda: None, append, final_many if is_array(direct_type) else final, ordered_set=True
-    )
-
-
-@implements_aggregate("percentile_disc")
-def _percentile_disc(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementation:
-    del result_type
-    return _percentile(_discrete, arg_types[0])
+    return many if is_array(direct_type) else one
 
 
-@implements_aggregate("percentile_cont")
-def _percentile_cont(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementation | None:
-    del result_type
-    between = {oids.FLOAT8: _between_floats, oids.INTERVAL: _between_intervals}.get(arg_types[1])
-    return None if between is None else _percentile(_interpolator(between), arg_types[0])
+def _mode(oid: int) -> OrderedSet:
+    key = sort_key(oid)
 
-
-@implements_aggregate("mode")
-def _mode(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementation:
-    del result_type
-    key = sort_key(arg_types[0])
-
-    def final(values: list[Any] | None) -> Any:
+    def most_frequent(values: Iterator[Any], _count: int) -> Any:
         best, best_count = None, 0
-        for _, group in groupby(each(values or ()), key):
-            members = frozen(group)
-            if len(members) > best_count:
-                best, best_count = members[0], len(members)
+        for _, group in groupby(values, key):
+            first, count = next(group), 1 + sum(1 for _ in group)  # noqa: B031 - the first, and then the others
+            if count > best_count:
+                best, best_count = first, count
         return best
 
-    return AggregateImplementation(lambda: None, append, final, ordered_set=True)
+    return most_frequent
 
 
 HypotheticalSet = Callable[[int, int, int, int], Any]

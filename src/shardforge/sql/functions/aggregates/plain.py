@@ -2,8 +2,7 @@
 
 `aggregate(name, arg_types, result_type)` finds the implementation; other modules of this package add theirs with
 `@implements_aggregate(name)`. The executor leaves out rows with a NULL argument when `strict`. Ordered-set aggregates
-(percentile_cont, mode ...) collect their sorted, non-NULL input in a list and end with their direct arguments:
-`final(state, *direct)`; hypothetical-set ones (rank(...) WITHIN GROUP) are `hypothetical_set`.
+and hypothetical-set ones are in `ordered_set`.
 Statistics over floats are by the Youngs-Cramer recurrence, as PostgreSQL computes them, so that digits agree.
 Source: PostgreSQL 15, src/backend/utils/adt/{numeric,float,int8,orderedsetaggs,array_userfuncs}.c.
 """
@@ -48,8 +47,8 @@ class AggregateImplementation:
     final: Callable[..., Any]
     strict: bool = True
     needs_context: bool = False
-    ordered_set: bool = False
-    """The state is the sorted list of input values; `final` takes the direct arguments too."""
+    folds: bool = False
+    """The state is about one value. Any other aggregate with a wide result is taken to keep all of its input."""
     many: Callable[[Any, Sequence[Any]], Any] | None = None
     """Applies `step` to a state and several values in order. None of the values is NULL."""
 
@@ -71,7 +70,7 @@ def implements_aggregate(*names: str) -> Callable[[AggregateFactory], AggregateF
 
 
 def aggregate(name: str, arg_types: tuple[int, ...], result_type: int = 0) -> AggregateImplementation | None:
-    """The implementation of an aggregate, or None. `arg_types` are the actual types, direct arguments first."""
+    """The implementation of an aggregate, or None. `arg_types` are the actual types."""
     load()
     factory = _factories.get(name)
     return None if factory is None else factory(arg_types, result_type)
@@ -144,7 +143,7 @@ def _folded(combine: Callable[[Any, Any], Any]) -> AggregateImplementation:
     def many(state: Any, values: Sequence[Any]) -> Any:
         return reduce(combine, values) if state is None else reduce(combine, values, state)
 
-    return AggregateImplementation(_nothing, step, _same, many=many)
+    return AggregateImplementation(_nothing, step, _same, folds=True, many=many)
 
 
 def _finite_single(value: float) -> float:
@@ -182,7 +181,9 @@ def _avg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementatio
             many=lambda state, values: (state[0] + len(values), sum(values, state[1])),
         )
     if oid in (oids.VECTOR, oids.HALFVEC):
-        return AggregateImplementation(_nothing, vector_function("sum_with", oid), vector_function("mean", oid))
+        return AggregateImplementation(
+            _nothing, vector_function("sum_with", oid), vector_function("mean", oid), folds=True
+        )
     if oid == oids.NUMERIC:
         return AggregateImplementation(
             lambda: (0, Decimal(0)),
@@ -262,7 +263,7 @@ def _extreme_by(key: Callable[[Any], Any], better: Callable[[Any, Any], bool]) -
         candidate = key(value)
         return (candidate, value) if state is None or better(candidate, state[0]) else state
 
-    return AggregateImplementation(_nothing, step, lambda state: None if state is None else state[1])
+    return AggregateImplementation(_nothing, step, lambda state: None if state is None else state[1], folds=True)
 
 
 # ---------------------------------------------------------------- booleans and bits
@@ -324,7 +325,7 @@ def _bytes_of(pieces: list[bytes]) -> bytes:
     return sliced.joined([sliced.joined(some) for some in sliced.slices(pieces, sliced.TEXTS)])
 
 
-def append(state: list[Any] | None, value: Any) -> list[Any]:
+def _append(state: list[Any] | None, value: Any) -> list[Any]:
     """Collect the input in a list; None before the first row."""
     if state is None:
         return Pile((value,))
@@ -351,7 +352,7 @@ def _collected(arg_types: tuple[int, ...], result_type: int) -> AggregateImpleme
 def _array_agg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementation:
     del result_type
     final = _stacked if is_array(arg_types[0]) else _array_of
-    return AggregateImplementation(_nothing, append, final, strict=False)
+    return AggregateImplementation(_nothing, _append, final, strict=False)
 
 
 def _array_of(state: list[Any] | None) -> Array | None:
