@@ -56,6 +56,10 @@ ORDERED = [
     "SELECT id, sum(id) OVER (ORDER BY id ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING), "
     " last_value(id) OVER (ORDER BY part), ntile(7) OVER (ORDER BY id), max(text) OVER () FROM big",
     "WITH w AS MATERIALIZED (SELECT * FROM big) SELECT a.id FROM w a ORDER BY a.id DESC",
+    "SELECT id, text FROM big ORDER BY part + 1 DESC LIMIT 900 OFFSET 300",
+    # -1 and -2 have one hash, and 1.0 equals 1.00.
+    "WITH RECURSIVE r (n, x) AS (SELECT id, 1.0 FROM big UNION ALL SELECT -1, 1.0 UNION ALL SELECT -id, 2 FROM big"
+    " UNION SELECT CASE WHEN n = -1 THEN -2 ELSE n / 2 END, round(x, 2) FROM r) SELECT n, x::text FROM r",
 ]
 UNORDERED = [
     "SELECT DISTINCT text, part FROM big",
@@ -65,6 +69,9 @@ UNORDERED = [
     " FROM big GROUP BY 1",
     "SELECT text, array_agg(DISTINCT part), percentile_cont(0.5) WITHIN GROUP (ORDER BY id) FROM big GROUP BY text",
     "SELECT part, text, count(*), grouping(part, text) FROM big GROUP BY GROUPING SETS ((part, text), (text), ())",
+    "SELECT part, array_agg(id), string_agg(text, note), json_agg(note) FROM big GROUP BY ROLLUP (part)",
+    "SELECT id % 2, percentile_disc('{0.9, NULL, 0}'::float8[]) WITHIN GROUP (ORDER BY text DESC),"
+    " mode() WITHIN GROUP (ORDER BY note), array_agg(DISTINCT amount ORDER BY amount DESC) FROM big GROUP BY 1",
     "SELECT count(DISTINCT id), rank(3000) WITHIN GROUP (ORDER BY id),"
     " dense_rank('u') WITHIN GROUP (ORDER BY text) FROM big",
     "SELECT b.id, o.id FROM big b JOIN other o USING (text)",
@@ -76,6 +83,7 @@ UNORDERED = [
     "SELECT text FROM big INTERSECT SELECT text FROM other",
     "SELECT text, part FROM big INTERSECT ALL SELECT text, part FROM other",
     "SELECT text FROM big EXCEPT SELECT text FROM other WHERE id < 5000",
+    "SELECT 'text ' || id % 2000 FROM big EXCEPT SELECT text FROM other WHERE id < 9",
     "SELECT text, part FROM big EXCEPT ALL SELECT text, part FROM other",
 ]
 
