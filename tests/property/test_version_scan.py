@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.storage import mvcc, version_scan
+from shardforge.storage import gaps, mvcc, version_scan
 from shardforge.storage.engine import Engine, Pair, Walk
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.memory import MemoryEngine
@@ -102,6 +102,7 @@ def test_readers_see_the_same_when_reads_are_short_and_every_gap_is_noted(
 ) -> None:
     monkeypatch.setattr(version_scan, "PASSED_MIN", 1)
     monkeypatch.setattr(version_scan, "LOOKED_MAX", 5)
+    monkeypatch.setattr(gaps, "GAPS_MAX", 16)
     assert sum(play(engine, seed) for seed in range(8)) > 8
 
 
@@ -134,6 +135,42 @@ def test_the_next_job_costs_the_same_however_many_are_finished(engine: Engine, r
             shard.collect(shard.now - 100)
     assert max(costs) < 100
     assert shard.thorough < 5
+
+
+def cost_behind_deleted(engine: Engine, rows: int, versions: int, *, reverse: bool, collected: int = 0) -> int:
+    """The versions that a scan looks at for the first row behind deleted ones, when one scan has passed them."""
+    shard, head = Shard(engine), 0 if reverse else rows + 1
+    if collected:
+        shard.write([number for number in range(1, rows + 1) if number % collected >= collected - 20], None)
+        shard.collect(shard.now)
+    for value in [*[b"job"] * (versions - 1), None]:
+        shard.write([n for n in range(1, rows + 1) if not collected or n % collected < collected - 20], value)
+    shard.write([head], b"job")
+    for _ in range(2):
+        shard.looked = 0
+        assert shard.scan(shard.key(0), shard.key(60_000), shard.now, 1, reverse=reverse) == [(shard.key(head), b"job")]
+    return shard.looked
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("versions", [1, 2, 3, 4, 12])
+def test_rows_that_were_deleted_in_bulk_are_passed_once(engine: Engine, reverse: bool, versions: int) -> None:
+    assert cost_behind_deleted(engine, 1500, versions, reverse=reverse) < 400
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_deleted_rows_between_collected_ones_are_passed_once(engine: Engine, reverse: bool) -> None:
+    assert cost_behind_deleted(engine, 1770, 2, reverse=reverse, collected=300) < 400
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_scan_that_notes_more_gaps_than_are_kept_keeps_its_first_ones(
+    reverse: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(version_scan, "LOOKED_MAX", 100)
+    monkeypatch.setattr(gaps, "GAPS_MAX", 16)
+    assert cost_behind_deleted(MemoryEngine(), 3000, 2, reverse=reverse) < 100
 
 
 @pytest.mark.parametrize("reverse", [False, True])

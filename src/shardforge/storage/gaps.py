@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import Final
 
 GAPS_MAX: Final = 512
-"""At this number, the half that has not been used for the longest time is forgotten."""
+"""At this number, gaps that touch are joined, and only half as many are kept: those that were used last."""
 YOUNG_NOTES: Final = 4
 """The last gaps are not joined to their neighbours: readers whose snapshot is a moment old could then use neither."""
 
@@ -87,8 +87,10 @@ class Gaps:
         self._gaps[first:behind] = gaps
         self._starts[first:behind] = [gap.start for gap in gaps]
         if len(self._gaps) >= GAPS_MAX:
+            for at in range(len(self._gaps) - 2, -1, -1):  # or one long scan would push out its own first gaps
+                self._join(at)
             by_use = sorted([(gap.used, place) for place, gap in enumerate(self._gaps)])
-            self._gaps = [self._gaps[place] for place in sorted([place for _, place in by_use[GAPS_MAX // 2 :]])]
+            self._gaps = [self._gaps[place] for place in sorted([place for _, place in by_use[-GAPS_MAX // 2 :]])]
             self._starts = [gap.start for gap in self._gaps]
 
     def wrote(self, versions: Iterable[tuple[bytes, int, bytes | None]]) -> None:

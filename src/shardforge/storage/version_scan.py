@@ -114,6 +114,8 @@ class VersionScan:
                     step()
                 else:
                     self.start = decided + b"\x00"
+                    if passed >= PASSED_MIN or (self._jumped and not alive):
+                        self._note(walk, gaps, alive + b"\x00" if alive else start, self.start)
                     return
                 continue
             decided, repeats = key, 0
@@ -158,7 +160,11 @@ class VersionScan:
             if here is None and walk.gave_up():
                 # Newer versions of the key at hand may lie behind the removed keys. A seek tells, if a gap follows.
                 in_gap = bool(current) and current < end and gaps.before(current, self._timestamp) is not current
-                self.stuck = not in_gap or not self._decide(walk, found, current)
+                reached, self.stuck = self.end, not in_gap
+                if in_gap and self._passes(walk, found, current):
+                    reached = current
+                if passed >= PASSED_MIN or (self._jumped and edge is end):
+                    self._note(walk, gaps, reached, edge)
                 return
             key = b"" if here is None or here < low else here[1:-8]
             if key != current and current and current < end:
@@ -186,33 +192,33 @@ class VersionScan:
                 current, value, repeats, has_newer = key, None, 0, False
             repeats += 1
             if repeats > STEPS:
-                if key >= end:
-                    walk.seek(low, b"v" + key, True)
-                    continue
-                count_before = len(found)
-                self.stuck = not self._decide(walk, found, key)
-                if not self.stuck and len(found) == count_before and self._is_dead(walk, key):
-                    self._note(walk, gaps, key, edge)
-                elif passed >= PASSED_MIN:
-                    self._note(walk, gaps, key + b"\x00", edge)
-                return
+                if key < end:
+                    if not self._passes(walk, found, key):
+                        if passed >= PASSED_MIN:
+                            self._note(walk, gaps, key + b"\x00", edge)
+                        return
+                    value, passed = None, passed + STEPS  # it belongs to the gap, and has cost so many steps
+                walk.seek(low, b"v" + key, True)
+                continue
             if here[-8:] < seen:
                 has_newer = True
             else:
                 version, value = here, value_here() if here[-1] & 1 else None
             step()
 
-    def _decide(self, walk: Walk, found: list[Pair], key: bytes) -> bool:
-        """Going backwards, be done with a key by a seek for its version. False: the walk has given up."""
+    def _passes(self, walk: Walk, found: list[Pair], key: bytes) -> bool:
+        """Going backwards, be done with a key by a seek, or else be `stuck`; whether the key is a part of a gap."""
         prefix = b"v" + key
         walk.seek(prefix + self._seen, prefix + _AFTER_OLDEST, False)
         here: bytes | None = walk.key()
         if here is None and walk.gave_up():
+            self.stuck = True
             return False
+        self.end = key
         if here is not None and here[:-8] == prefix and here[-1] & 1:
             self._add(walk, found, key, here, walk.value())
-        self.end = key
-        return True
+            return False
+        return self._is_dead(walk, key)
 
     def _is_dead(self, walk: Walk, key: bytes) -> bool:
         """Whether the newest version of a key is a tombstone that this reader sees."""
