@@ -11,6 +11,7 @@ import asyncpg
 import pytest
 
 from shardforge.config.sections import AUTO_PORT
+from shardforge.server.web import site
 from shardforge.server.web.rates import quantile, series
 from shardforge.telemetry.counters import LATENCY_BOUNDS, Sample
 from tests.inprocess import MEMORY
@@ -102,6 +103,31 @@ async def test_another_site_cannot_make_a_browser_act():
         async with tab.http.post("/api/login", json=login) as answer:
             assert (answer.status, answer.cookies) == (200, {})
             assert "frame-ancestors 'none'" in answer.headers["Content-Security-Policy"]
+
+
+async def test_a_body_that_is_too_deep_or_wrongly_compressed_is_the_clients_fault():
+    async with console() as (_, tab):
+        for body, more in ((b'{"x":' + b"[" * 16_000, {}), (b"no gzip at all", {"Content-Encoding": "gzip"})):
+            headers = {"Content-Type": "application/json", "Connection": "close", **more}
+            async with tab.http.post("/api/login", data=body, headers=headers) as answer:
+                assert answer.status == 400
+
+
+async def test_a_request_that_never_ends_is_closed(monkeypatch):
+    monkeypatch.setattr(site, "HEADER_SECONDS", 0.2)
+    monkeypatch.setattr(site, "BODY_SECONDS", 0.1)
+    half_body = b" HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n{"
+    answers = {
+        b"GET / HTTP/1.1\r\nHost: a\r\n": b"",
+        b"POST /api/login" + half_body: b"HTTP/1.1 408",
+        b"GET /livez" + half_body: b"HTTP/1.1 200",
+    }
+    async with pair(WATCHED) as both, asyncio.timeout(30):
+        for request, answer in answers.items():
+            reader, writer = await asyncio.open_connection("127.0.0.1", both.other.http_port)
+            writer.write(request)
+            assert (await reader.read())[:12] == answer
+            writer.close()
 
 
 def test_rates_are_added_over_processes_also_where_one_has_missed_a_reading():

@@ -29,6 +29,10 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 WATCHED_SECONDS: Final = 30.0
 SILENCE_SECONDS: Final = 10.0
+HEADER_SECONDS: Final = 75.0
+"""A connection is closed when it has sent no whole header for so long, since it began or got its last answer."""
+BODY_SECONDS: Final = 10.0
+"""A body has so long to arrive. What is left of it after the answer is dropped for as long again."""
 REQUEST_BYTES_MAX: Final = 16 * 1024
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -77,7 +81,14 @@ class Site:
             ]
         )
         quiet = logging.getLogger("shardforge.http")
-        self._runner = web.AppRunner(app, access_log=None, logger=quiet, shutdown_timeout=0.1, keepalive_timeout=75)
+        self._runner = web.AppRunner(
+            app,
+            access_log=None,
+            logger=quiet,
+            shutdown_timeout=0.1,
+            keepalive_timeout=HEADER_SECONDS,
+            lingering_time=BODY_SECONDS,
+        )
         self.renew_tls()
 
     def renew_tls(self) -> None:
@@ -209,8 +220,12 @@ async def _body(request: web.Request, kind: type[T]) -> T:
     if request.content_type != "application/json":
         raise QueryError("a request must be JSON", "22023")
     try:
-        return msgspec.json.decode(await request.read(), type=kind, strict=False)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        async with asyncio.timeout(BODY_SECONDS):
+            body = await request.read()
+        return msgspec.json.decode(body, type=kind, strict=False)
+    except TimeoutError:
+        raise web.HTTPRequestTimeout from None
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, web.RequestPayloadError) as error:
         raise QueryError(f"the request cannot be read: {error}", "22023") from None
 
 
