@@ -8,10 +8,22 @@ from typing import Any
 from rich import box
 from rich.table import Column, Table
 
+LISTED_MAX = 20
+"""The status lists so many shards at most."""
+ALIKE_MAX = 3
+"""More replicas of one node with the same kind of problem share a line."""
+
 
 def whole(found: dict[str, Any]) -> list[Table]:
-    """The cluster's health, its nodes and its shards."""
-    return [summary(found), *problems(found), nodes(found), shards(found)]
+    """The cluster's health, its nodes and its shards. Of many shards it lists only those that are unavailable."""
+    tables = [summary(found), nodes(found), *problems(found)]
+    if len(found["shards"]) <= LISTED_MAX:
+        return [*tables, shards(found)]
+    if unavailable := [shard for shard in found["shards"] if not shard["available"]]:
+        tables.append(shards({"shards": unavailable[:LISTED_MAX]}))
+    rest = Table.grid()
+    rest.add_row(f"There are {len(found['shards'])} shards. `shardforge cluster shards` lists them all.")
+    return [*tables, rest]
 
 
 def summary(found: dict[str, Any]) -> Table:
@@ -84,11 +96,22 @@ def shards(found: dict[str, Any]) -> Table:
 
 
 def problems(found: dict[str, Any]) -> list[Table]:
-    """A line a replica that does not do what it is there for; nothing where all of them do."""
-    table = Table("shard", "node", "problem", box=box.SIMPLE_HEAD, show_edge=False)
+    """The replicas that do not do what they are there for, node by node; nothing where all of them do."""
+    alike: dict[tuple[int, str], list[tuple[int, str]]] = {}
     for shard in found["shards"]:
         for node, problem in shard.get("problems", {}).items():
-            table.add_row(str(shard["id"]), node, problem)
+            kind = problem.partition(" ")[0]  # figures and reasons come later
+            alike.setdefault((int(node), kind), []).append((shard["id"], problem))
+    table = Table("shard", "node", "problem", box=box.SIMPLE_HEAD, show_edge=False)
+    for (node, _), replicas in sorted(alike.items()):
+        number, example = replicas[0]
+        if len(replicas) > 1 and all(problem == example for _, problem in replicas):
+            table.add_row(f"{len(replicas)} shards", str(node), example)
+        elif len(replicas) > ALIKE_MAX:
+            table.add_row(f"{len(replicas)} shards", str(node), f"such as shard {number}: {example}")
+        else:
+            for number, problem in replicas:
+                table.add_row(str(number), str(node), problem)
     return [table] if table.row_count else []
 
 

@@ -14,6 +14,7 @@ from shardforge.ids import NodeId, ShardId
 
 BEHIND_SECONDS = 10.0
 """A replica that is behind for so long does not count as one."""
+SILENT = "the node does not answer"
 
 Problems: TypeAlias = dict[ShardId, dict[NodeId, str]]
 """The replicas' problems in words, by shard and node."""
@@ -55,6 +56,9 @@ class Health:
         self._awaited: dict[tuple[ShardId, NodeId], _Awaited] = {}
         self._stuck: dict[tuple[ShardId, NodeId], _Awaited] = {}
         """The replicas whose logs have more than they have applied, and since when they stand at that entry."""
+        self._silent: set[NodeId] = set()
+        self._with_node: set[tuple[ShardId, NodeId]] = set()
+        """The replicas that have not been well since their node was silent. The node's events tell of them."""
 
     def tick(self, groups: Mapping[ShardId, GroupState], alive: Collection[NodeId], now: float) -> list[str]:
         """Look at every replica; what has changed since the last time, in words."""
@@ -82,10 +86,29 @@ class Health:
                 if problem:
                     found.setdefault(shard, {})[node] = problem
             for node in set(group.voters) - set(alive):
-                found.setdefault(shard, {})[node] = "the node does not answer"
-        changes = _changes(self.problems, found)
-        self.problems = found
-        return changes
+                found.setdefault(shard, {})[node] = SILENT
+        before_all, self.problems = _by_replica(self.problems), found
+        return self._changes(before_all, _by_replica(found), alive)
+
+    def _changes(
+        self,
+        old: Mapping[tuple[ShardId, NodeId], str],
+        new: Mapping[tuple[ShardId, NodeId], str],
+        alive: Collection[NodeId],
+    ) -> list[str]:
+        """New problems and those that are over. How far a replica is behind is no news."""
+        silent = {node for (_, node), problem in new.items() if problem == SILENT}
+        lost, back = silent - self._silent, self._silent.intersection(alive)
+        self._silent = (self._silent | lost) - back
+        ended = old.keys() - new.keys() - self._with_node
+        self._with_node = {one for one, problem in new.items() if problem == SILENT or one in self._with_node}
+        begun = new.keys() - old.keys() - self._with_node
+        return [
+            *(f"node {node} does not answer" for node in sorted(lost)),
+            *(f"node {node} answers again" for node in sorted(back)),
+            *(f"shard {shard}, node {node}: {new[shard, node]}" for shard, node in sorted(begun)),
+            *(f"shard {shard}, node {node}: well again" for shard, node in sorted(ended)),
+        ]
 
 
 def _problem(replica: ReplicaState, applied: int, behind_seconds: float, *, lone: bool) -> str:
@@ -105,9 +128,5 @@ def _stuck(replica: ReplicaState, seconds: float) -> str:
     return f"has applied nothing for {seconds:.0f} s; {replica.last - replica.applied} entries wait"
 
 
-def _changes(before: Problems, after: Problems) -> list[str]:
-    """New problems and those that are over. How far a replica is behind is no news."""
-    old = {(shard, node): problem for shard, nodes in before.items() for node, problem in nodes.items()}
-    new = {(shard, node): problem for shard, nodes in after.items() for node, problem in nodes.items()}
-    begun = [f"shard {shard}, node {node}: {new[shard, node]}" for shard, node in sorted(new.keys() - old.keys())]
-    return begun + [f"shard {shard}, node {node}: well again" for shard, node in sorted(old.keys() - new.keys())]
+def _by_replica(problems: Problems) -> dict[tuple[ShardId, NodeId], str]:
+    return {(shard, node): problem for shard, nodes in problems.items() for node, problem in nodes.items()}

@@ -64,3 +64,20 @@ def test_a_lone_leader_that_applies_nothing_of_its_log_is_named() -> None:
     assert tick(7, 7, 0) == tick(7, 7, 100) == tick(7, 9, 200) == tick(8, 12, 209) == tick(8, 12, 218) == []
     assert tick(8, 12, 220) == ["shard 1, node 1: has applied nothing for 11 s; 4 entries wait"]
     assert tick(9, 12, 221) == ["shard 1, node 1: well again"]
+
+
+def test_a_node_that_is_lost_and_comes_back_makes_two_events_however_many_shards_it_has() -> None:
+    health, well = Health(), ReplicaState(100)
+
+    def tick(now: float, alive: tuple[NodeId, ...], caught_up: int) -> list[str]:
+        third = {ShardId(n): well if n < caught_up else ReplicaState(7) for n in range(300)}
+        groups = {shard: GroupState(100, ALL, {ONE: well, TWO: well, THREE: one}) for shard, one in third.items()}
+        return health.tick(groups, alive, now)
+
+    assert tick(0, (ONE, TWO), 0) == ["node 3 does not answer"]
+    assert tick(1, (ONE, TWO), 0) == []
+    assert tick(60, ALL, 100) == ["node 3 answers again"]
+    assert len(health.problems) == 200, "those that are behind still count"
+    assert tick(61, ALL, 200) == tick(62, ALL, 300) == []
+    assert not health.problems
+    assert tick(63, (ONE, TWO), 300) == ["node 3 does not answer"]

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.plan import plan_of
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
@@ -192,6 +193,19 @@ async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None
     await until(lambda: [*spread(controller).values()] == [2, 2, 2, 3])
     assert await run(session_of(await four.controller()), "SELECT count(*) FROM t") == [(500,)]
     assert (await other.operations.scatter("shardforge", "public", "t"))[0] == 0, "even already"
+
+
+@given_by(on_four)
+async def test_a_series_of_transfers_to_one_node_is_one_event(four: Four, *, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def handed_over(*_: object, **__: object) -> None:
+        """Every leader agrees."""
+
+    _, controller = await four.settled()
+    monkeypatch.setattr(controller.moves._leaders, "hand_over", handed_over)
+    for shard in range(10, 310):
+        await controller.moves._carry_out(Transfer(ShardId(shard), NodeId(1), NodeId(9)))
+    told = [one["event"] for one in controller.events if "node 9" in str(one["event"])]
+    assert told == ["node 9 is to lead 300 more shards"]
 
 
 async def nothing() -> None:

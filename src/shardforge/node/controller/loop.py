@@ -17,7 +17,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from shardforge.cluster.goal import nodes_of, voters_of
-from shardforge.cluster.health import GroupState, Health, Problems, ReplicaState
+from shardforge.cluster.health import SILENT, GroupState, Health, Problems, ReplicaState
 from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.links import Link, in_words
 from shardforge.cluster.liveness import Liveness, Sight
@@ -370,7 +370,7 @@ class ClusterController:
         silent = self._unheard | {node for node, task in asked.items() if not task.done()}
         for sight in sights:
             for node in silent & sight.nodes:
-                found.setdefault(sight.descriptor.id, {}).setdefault(node, "the node does not answer")
+                found.setdefault(sight.descriptor.id, {}).setdefault(node, SILENT)
         return found
 
     async def _note(self, report: NodeReport) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from shardforge.cluster.byhand import check_move, scattering
 from shardforge.cluster.leaders import Transfer
@@ -22,7 +22,18 @@ from shardforge.node.shard_leaders import ShardLeaders
 if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
 
+SERIES_SECONDS = 10.0
+"""Transfers to one node that follow each other within this time share an event: one that comes back gets hundreds."""
+
 log = logging.getLogger("shardforge.cluster")
+
+
+class _Series(NamedTuple):
+    """The latest transfers to one node."""
+
+    event: dict[str, object]
+    shards: set[ShardId]
+    last_at: float
 
 
 class ShardMoves:
@@ -35,6 +46,7 @@ class ShardMoves:
         self._asked: dict[Move, asyncio.Future[bool]] = {}
         """Moves whose end somebody awaits."""
         self._transfers: dict[ShardId, asyncio.Task[None]] = {}
+        self._series: dict[NodeId, _Series] = {}
 
     # ---- asked by people -------------------------------------------------------------------------
 
@@ -95,7 +107,20 @@ class ShardMoves:
         except DatabaseError as error:
             log.debug("shard %d is not handed over now: %s", shard, error)
         else:
-            controller.event(f"shard {shard}: node {target} is to lead")
+            self._tell(shard, target)
+
+    def _tell(self, shard: ShardId, target: NodeId) -> None:
+        controller, text = self._controller, f"shard {shard}: node {target} is to lead"
+        series, now = self._series.get(target), controller.now()
+        if series is None or now - series.last_at > SERIES_SECONDS:
+            controller.event(text)
+            self._series[target] = _Series(controller.events[-1], {shard}, now)
+            return
+        log.info("%s", text)
+        series.shards.add(shard)
+        self._series[target] = series._replace(last_at=now)
+        if len(series.shards) > 1:
+            series.event["event"] = f"node {target} is to lead {len(series.shards)} more shards"
 
     def close(self) -> list[asyncio.Task[None]]:
         """Tell those who wait that the controller ends, and return the work that is to be cancelled."""
