@@ -19,6 +19,7 @@ from shardforge.cluster.rebalance import SMALL_BYTES, Balance, byte_moves, movab
 from shardforge.cluster.work import lone_shard, placed_by_work, work_moves
 from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.storage.open_files import no_room
 
 PASSES_MAX = 5
 """A shard is examined at most this often. In each pass, at most one of its replicas moves."""
@@ -35,7 +36,8 @@ def check_move(view: View, shard: ShardState, move: Move, controller_node: NodeI
     """Raise unless the move may begin now; `busy` shards move already.
 
     Raises: QueryError 42704 for a node without a vote in the shard or that is not there, 42710 where there is a replica
-    already; ConsensusError 55006 while the shard changes, 55000 where the rules of placement do not allow it.
+    already; ConsensusError 55006 while the shard changes, 55000 where the rules of placement do not allow it;
+    StorageError 53000 where the target can open no more files.
     """
     name, source, target = f"shard {shard.id}", move.source, move.target
     if target not in view.known:
@@ -57,6 +59,8 @@ def check_move(view: View, shard: ShardState, move: Move, controller_node: NodeI
     silent = ({NodeId(node) for node in shard.members.voters} | {target}) - view.ready
     if silent:
         raise ConsensusError(f"node {min(silent)} does not answer", "55000", hint="Try again.")
+    if target in view.roomless:
+        raise no_room([target])
     if not view.allows(shard, source, target):
         raise ConsensusError(
             f"{name} cannot have a replica on node {target}",

@@ -91,10 +91,12 @@ class View:
         full: Collection[NodeId] = frozenset(),
         use: Mapping[NodeId, ProcessUse] | None = None,
         excluded: Collection[NodeId] = frozenset(),
+        roomless: Collection[NodeId] = frozenset(),
     ) -> None:
         """`full`: nodes whose disks are: they get nothing more, and lead nothing that another can lead.
 
         `excluded`: nodes behind cut links. They get nothing either, and hand over their shards by themselves.
+        `roomless`: nodes that can open no more files. They get no new replica, and lead as before.
         """
         known = present(members)
         active = [member for member in known if member.state == ACTIVE]
@@ -110,6 +112,7 @@ class View:
         self._firsts = self.able.difference(self._further)
         self.up = self.able - sight.down
         self.excluded = frozenset(excluded)
+        self.roomless = frozenset(roomless)
         self.ready = (self.able & sight.alive) - frozenset(full) - self.excluded
         """The nodes that a replica may be moved to."""
         self.observers = frozenset(member.id for member in active if member.observer)
@@ -161,7 +164,9 @@ class View:
         return list(found.values())
 
     def allows(self, shard: ShardState, source: NodeId, target: NodeId) -> bool:
-        """Whether a shard's replica may move: no other one is on the target's machine."""
+        """Whether a shard's replica may move: the target has room, and no other one is on its machine."""
+        if target in self.roomless:
+            return False
         taken = {self.machine_of(node) for node in nodes_of(shard.members) - {source}}
         return target != source and target in self.homes(shard) and self.machine_of(target) not in taken
 
@@ -169,6 +174,10 @@ class View:
         """Whether a replica may move, and its shard is no more crowded then."""
         rest = [NodeId(node) for node in shard.members.voters if node != source]
         return self.allows(shard, source, target) and self.crowd(target, rest) <= self.crowd(source, rest)
+
+    def willing(self, holders: Collection[NodeId]) -> frozenset[NodeId]:
+        """The nodes that answer, and hold a shard already or have room for it."""
+        return frozenset(self.sight.alive) - self.roomless.difference(holders) if self.roomless else self.sight.alive
 
     def use_of(self, node: NodeId) -> ProcessUse:
         """How busy a node is."""
@@ -220,8 +229,8 @@ def choose(
 ) -> list[NodeId]:
     """The best nodes of other machines, best first: least crowded, then least full, then the lowest id.
 
-    A node that holds the shard already is preferred to one as little crowded; one that is silent and does not hold it
-    comes last.
+    A node that holds the shard already is preferred to one as little crowded; one that does not hold it, and is silent
+    or has no room, comes last.
     """
     chosen = list(taken)
     machines = {view.machine_of(node) for node in taken}
@@ -229,7 +238,7 @@ def choose(
 
     def preference(node: NodeId) -> tuple[bool, Crowding, bool, int, NodeId]:
         holds = node in holders
-        hopeless = not holds and node not in view.sight.alive
+        hopeless = not holds and (node not in view.sight.alive or node in view.roomless)
         return hopeless, view.crowd(node, chosen), not holds, held.get(node, 0), node
 
     while left and len(chosen) < len(taken) + count:

@@ -146,7 +146,8 @@ def _over(view: View, shard: ShardState, move: Move) -> bool:
     voters = shard.members.voters
     halfway = {*voters} == {move.source, move.target}  # of a shard with one voter, which is to hand over first
     changed = (move.target in voters or move.source not in voters) and not halfway
-    return move.target not in view.up or (changed and not shard.members.voters_outgoing)
+    refused = move.target in view.roomless and move.target not in nodes_of(shard.members)
+    return move.target not in view.up or refused or (changed and not shard.members.voters_outgoing)
 
 
 class Settings(NamedTuple):
@@ -245,10 +246,10 @@ def _goals(
 
 
 def _copies(view: View, shard: ShardState, goal: Goal) -> bool:
-    """Whether the way to the goal begins with a copy, on a node that answers."""
+    """Whether the way to the goal begins with a copy, on a node that answers and has room."""
     missing = goal.nodes - nodes_of(shard.members)
     learning = goal.voters - voters_of(shard.members)
-    return not view.sight.alive.isdisjoint(missing | learning)
+    return not view.willing(nodes_of(shard.members)).isdisjoint(missing | learning)
 
 
 def _urgency(view: View, shard: ShardState, goal: Goal) -> tuple[bool, int, int, ShardId]:

@@ -35,6 +35,7 @@ from shardforge.shard.services import ShardServices
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
+from shardforge.storage.open_files import no_room
 from shardforge.txn.shards.shardmap import NOBODY
 from shardforge.versions import Age, ClusterVersion, VersionState
 
@@ -110,7 +111,8 @@ class NodeAgent:
         """This node's present report."""
         report = report_of(self._services, self._meter, self.address(), self.release, self.locality)
         holds = self._live.now.cluster.hold_version
-        return replace(report, book=self.book.age, holds_version=holds, pinned_at=self.version.pinned_at)
+        pinned_at, room = self.version.pinned_at, self._host.shard_room
+        return replace(report, book=self.book.age, holds_version=holds, pinned_at=pinned_at, shard_room=room)
 
     async def report_from(self, node: NodeId, its_book: Age | None) -> NodeReport:
         """Ask a node for its report, as the controller. It has this node's book afterwards, unless that is outdated.
@@ -215,6 +217,8 @@ class NodeAgent:
             if any(replica.descriptor.span.overlaps(*_bounds(shard)) for replica in self._host.live):
                 # Another replica here has yet to be split, and makes this one when it is.
                 raise StorageError(f"the keys of shard {shard.id} are in another shard here", "55000")
+        if (room := self._host.shard_room) is not None and len(missing) > room:
+            raise no_room([self._host.node])
         directory = self._directory
         try:
             if directory is not None:

@@ -66,6 +66,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     holds_version: bool = False
     pinned_at: Age = (0, 0)
     """See `VersionState`. The pin is on its disk."""
+    shard_room: int | None = None
+    """How many more replicas its limit of open files has room for; None: any number, or it does not say."""
 
     @property
     def stance(self) -> Stance:

@@ -38,6 +38,7 @@ from shardforge.shard.wire import Addressed
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import CacheMemory
+from shardforge.storage.open_files import FileBudget
 from shardforge.storage.space import Pressure, Space
 from shardforge.versions import VersionGate
 
@@ -87,6 +88,9 @@ class Host:
         self.frozen: dict[ShardId, ReadOnly] = {}
         """Damaged shards that no other node has: nothing is written there, so that no more is lost."""
         self.disk = NodeSpace()
+        self.file_budget: FileBudget | None = None
+        """None where replicas have no files."""
+        self._file_pressure = Pressure.OK
         self.lag_ms = 0.0
         """The longest that the loop was late of late: a follower's patience has to bear it."""
         self._files_of = files_of
@@ -166,6 +170,8 @@ class Host:
 
         Raises: DamageError when nothing can be had of one that no other node has.
         """
+        shards = list(shards)
+        self._warn_of_files(len(self._replicas) + len(shards))  # first: there may be too few to open them
         for descriptor in shards:
             files, lone = self._files_of(descriptor), descriptor.voters == (self.node,)
             try:
@@ -177,6 +183,18 @@ class Host:
                 replica = self._over(descriptor, files, self._salvager(descriptor, files))
             self._replicas[replica.id] = replica
             self._look_whether_kept(replica)
+
+    @property
+    def shard_room(self) -> int | None:
+        """How many more replicas the limit of open files has room for; None: any number."""
+        return None if self.file_budget is None else max(0, self.file_budget.shards - len(self._replicas))
+
+    def _warn_of_files(self, shards: int) -> None:
+        if self.file_budget is not None:
+            before, self._file_pressure = self._file_pressure, self.file_budget.pressure(shards)
+            if self._file_pressure > before:
+                for logger in (log, error_log):
+                    logger.warning("%s", self.file_budget.warning(shards))
 
     def _over(self, descriptor: ShardDescriptor, files: ShardFiles, opening: Callable[[], Opened]) -> Replica:
         """A replica over files that are opened now, or, if there is damage, closed again."""
@@ -321,6 +339,7 @@ class Host:
                 return  # it was removed from this node since: its group has no member here
             child = Replica(shard, forked[0], self._with, forked[1:])
             self._replicas[shard.id] = child
+            self._warn_of_files(len(self._replicas))
             parent.cache.share_with(child.cache)
             child.start(inherits_us)
             low, high = parent.descriptor.span, shard.span

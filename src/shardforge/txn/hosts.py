@@ -20,6 +20,7 @@ from shardforge.shard.replica import Replica
 from shardforge.shard.replica_context import ReplicaOptions
 from shardforge.storage.engine import Compression
 from shardforge.storage.layout import DataDirectory
+from shardforge.storage.open_files import budget_of_process
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.lost_metadata import make_metadata_anew
 
@@ -47,7 +48,8 @@ def replica_options(config: Config) -> ReplicaOptions:
 def files_on_disk(directory: DataDirectory, config: Config) -> FilesOf:
     """Opens shards in their folders, sharing cache and memtable memory."""
     storage = apportioned(config).storage
-    memory = SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size)
+    data_files = budget_of_process(config.sql.max_connections).data_files
+    memory = SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size, data_files)
     compression = cast("Compression", storage.compression)  # the configuration checks the choice
     return lambda descriptor: DiskFiles(directory, descriptor.id, memory, compression)
 
@@ -92,5 +94,6 @@ def open_host(
     host.lost.update(lost)
     if directory is not None:
         host.repaired = directory.repaired
+        host.file_budget = budget_of_process(config.sql.max_connections)
     host.open(shards)
     return host

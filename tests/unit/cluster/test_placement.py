@@ -37,6 +37,7 @@ def view(
     observers: tuple[int, ...] = (),
     localities: dict[int, str] | None = None,
     factor: int = 3,
+    roomless: tuple[int, ...] = (),
 ) -> View:
     """Nodes 1 to 6 in three zones, unless it is said otherwise."""
     ids = ids or tuple(ZONES)
@@ -52,7 +53,7 @@ def view(
     ]
     quiet = {*down, *silent}
     seen = Sight(nodes(*(set(ids) - quiet)), nodes(*quiet), nodes(*down))
-    return View(members, seen, factor)
+    return View(members, seen, factor, roomless=nodes(*roomless))
 
 
 def shard(
@@ -296,3 +297,17 @@ def test_a_shard_that_is_gone_is_forgotten_and_members_that_left_count_for_nothi
     assert not history.under_way
     left = Member(NodeId(9), "", LEFT, locality="zone=z")
     assert NodeId(9) not in View([left], Sight(nodes(9)), 3).able
+
+
+def test_a_node_without_room_for_files_gets_no_replica_and_keeps_those_that_it_has() -> None:
+    lost, whole = shard(1, 2, 3), shard(1, 2, 6)
+    assert goal(view(down=(3,)), lost).voters == nodes(1, 2, 6)
+    seen = view(down=(3,), roomless=(6,))
+    assert 6 not in goal(seen, lost).nodes
+    assert goal(seen, whole).voters == nodes(1, 2, 6)
+    assert not seen.allows(lost, NodeId(3), NodeId(6))
+
+
+def test_a_node_that_leaves_keeps_its_vote_while_no_other_has_room() -> None:
+    seen, state = view(1, 2, 3, 4, draining=(3,), roomless=(4,)), shard(1, 2, 3)
+    assert next_step(state.members, goal(seen, state), {}, 0, seen.willing(nodes(1, 2, 3))) is None

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from copy import deepcopy
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from shardforge.cluster.leaders import Transfer
@@ -14,8 +15,10 @@ from shardforge.cluster.plan import plan_of
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node import Founding, Node
+from shardforge.node.agent import CREATE
 from shardforge.node.controller.loop import ClusterController
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
+from shardforge.storage.open_files import FileBudget
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
 from tests.three_nodes import FAST, Three, until
@@ -206,6 +209,41 @@ async def test_a_series_of_transfers_to_one_node_is_one_event(four: Four, *, mon
         await controller.moves._carry_out(Transfer(ShardId(shard), NodeId(1), NodeId(9)))
     told = [one["event"] for one in controller.events if "node 9" in str(one["event"])]
     assert told == ["node 9 is to lead 300 more shards"]
+
+
+@given_by(on_four)
+async def test_nothing_is_split_or_moved_to_a_node_without_room_for_files(
+    four: Four, *, caplog: pytest.LogCaptureFixture
+) -> None:
+    controller_node, controller = await four.settled()
+    operations, shard = controller_node.operations, ShardId(1)
+    source, target = homes(controller, 1)
+    follower = max(voters(controller, 1) - {source})
+    host, other = four.nodes[follower].host, four.nodes[target].host
+    await until(
+        lambda: (
+            other.find(shard) is None
+            and len(host.replicas) == sum(follower in one.nodes for one in controller.shards())
+        )
+    )
+    host.file_budget = FileBudget(256, 10, len(host.replicas) + 1)
+    other.file_budget = FileBudget(256, 10, len(other.replicas))
+    await until(lambda: controller.roomless() == {target})
+
+    async def refused(work: Awaitable[object]) -> str:
+        with pytest.raises(DatabaseError) as caught:
+            await work
+        assert (caught.value.sqlstate, "ulimit -n" in caught.value.hint) == ("53000", True)
+        return caught.value.message
+
+    assert f"node {target} has no room" in await refused(operations.move(shard, source, target))
+    empty = msgspec.structs.replace(controller.sight_of(shard).descriptor, voters=())
+    await refused(controller_node.peering.calls.to(target, CREATE, [empty]))
+    await operations.split(shard, empty.span.start + b"\0\2")
+    await until(lambda: controller.roomless() == {target, follower})
+    assert "its limit of 256 open files has room for" in caplog.text
+    assert f"node {follower} has no room" in await refused(operations.split(shard, empty.span.start + b"\0\1"))
+    await until(lambda: any(f"node {follower} has no room" in str(one["event"]) for one in controller.events))
 
 
 async def nothing() -> None:

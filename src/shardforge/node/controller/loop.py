@@ -60,6 +60,7 @@ from shardforge.node.reports import (
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
 from shardforge.shard.replica import Replica
+from shardforge.storage.open_files import REMEDY, no_room
 from shardforge.storage.space import Pressure
 from shardforge.txn.shards.controller_rows import ControllerRows
 from shardforge.txn.store import Store
@@ -130,6 +131,7 @@ class ClusterController:
         self._faults: dict[Link, bool] = {}
         """The links of which the events have told."""
         self._repairs_told: dict[NodeId, list[str]] = {}
+        self._roomless_told: set[NodeId] = set()
         self.events: deque[dict[str, object]] = deque(maxlen=EVENTS_MAX)
         """The cluster's recent events, oldest first."""
         self._term = stored.term
@@ -301,8 +303,13 @@ class ClusterController:
 
     def view(self) -> View:
         """The nodes as placement sees them now."""
-        excluded = self._peering.link_watch.verdict.excluded
-        return View(self.members, self.sight(), self._factor, self._full(), self.usage.processes, excluded)
+        excluded, use = self._peering.link_watch.verdict.excluded, self.usage.processes
+        return View(self.members, self.sight(), self._factor, self._full(), use, excluded, self.roomless())
+
+    def roomless(self) -> set[NodeId]:
+        """The nodes whose limit of open files has no room for another replica."""
+        found = {node for node, report in self.reports.items() if report.shard_room == 0}
+        return found | ({self._host.node} if self._host.shard_room == 0 else set())
 
     def _full(self) -> set[NodeId]:
         """The nodes whose disks are full."""
@@ -456,6 +463,9 @@ class ClusterController:
         self._look_for_room(sights.values())
         hurried = now - self._stepped_at < BALANCE_SECONDS
         view, reshaped = self.view(), self.map.busy
+        for node in sorted(view.roomless - self._roomless_told):
+            self.event(f"{no_room([node]).message}. {REMEDY}")
+        self._roomless_told = set(view.roomless)
         pending = dict(self.history.transfers)
         known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard everybody yet
         due = known and self.usage.steady and (hurried or now - self._balanced_at > BALANCE_SECONDS)
@@ -479,7 +489,7 @@ class ClusterController:
         mended = await self._replacer.tick(sights, damaged, self.health.working)
         waiting = handed | mended | reshaped
         steps = [(sights[n], goal) for n, goal in plan.goals.items() if n not in waiting and not self.moves.busy(n)]
-        if await self._keeper.step(steps, view.sight.alive, now) or self.history.transfers.keys() - pending.keys():
+        if await self._keeper.step(steps, view, now) or self.history.transfers.keys() - pending.keys():
             self._stepped_at, hurried = now, True
         watched = {sights[shard].leader for shard in plan.goals} | {one.target for one in self.history.transfers}
         self._watched = {node for node in view.sight.alive if hurried and node in watched}

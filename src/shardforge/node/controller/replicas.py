@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec.structs import replace
 
 from shardforge.cluster.goal import Goal, Step, next_step, nodes_of
+from shardforge.cluster.placement import View
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import CREATE, DROP
@@ -48,12 +49,12 @@ class ReplicaKeeper:
         self._event = event
         self._taken: dict[ShardId, tuple[Step, float]] = {}
 
-    async def step(self, goals: Iterable[tuple[ShardSight, Goal]], alive: Collection[NodeId], now: float) -> bool:
+    async def step(self, goals: Iterable[tuple[ShardSight, Goal]], view: View, now: float) -> bool:
         """Take each shard's next step towards its goal, all at once; whether any was taken."""
         self._taken = {shard: taken for shard, taken in self._taken.items() if now - taken[1] < REPEAT_SECONDS}
         steps = []
         for shard, goal in goals:
-            step = next_step(shard.members, goal, shard.match, shard.last, alive)
+            step = next_step(shard.members, goal, shard.match, shard.last, view.willing(shard.nodes))
             taken = self._taken.get(shard.descriptor.id)
             if step and shard.leader and not shard.changing and (taken is None or taken[0] != step):
                 self._taken[shard.descriptor.id] = step, now

@@ -2,6 +2,7 @@
 
 A shard that passes `sharding.max_shard_size` is split where its bytes halve. One that stays overloaded (`cluster.work`)
 is split where its requests halve, so that different processes can lead the halves. `shard_map` makes the cut.
+Every node that holds the shard gets the new one too, so each of them needs room for its files.
 """
 
 from __future__ import annotations
@@ -10,13 +11,15 @@ import logging
 from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING
 
+from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.placement import ShardState
 from shardforge.cluster.work import overloaded
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
-from shardforge.ids import META_SHARD, ShardId
+from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import CUT, HALVE, SURVEY
 from shardforge.ports import Clock
+from shardforge.storage.open_files import no_room
 
 if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
@@ -82,12 +85,17 @@ class ShardSplitter:
             or size <= self._controller.config.sharding.max_shard_size
             or sight.tidying
             or shard in self._rests
+            or self._without_room(sight.state)
         ):
             return False
         return abs(size - self._futile.get(shard, 0)) >= size * CHANGED_SHARE
 
+    def _without_room(self, shard: ShardState) -> set[NodeId]:
+        return self._controller.roomless() & nodes_of(shard.members)
+
     def _too_busy(self, shards: Sequence[ShardState]) -> list[ShardState]:
         found = overloaded(self._controller.view(), shards, self._controller.config.sharding.max_shard_load)
+        found = [shard for shard in found if not self._without_room(shard)]
         calm = {shard: count - 1 for shard, count in self._busy.items() if count > 1}
         self._busy = calm | {shard.id: self._busy.get(shard.id, 0) + 1 for shard in found}
         ticks = BUSY_TICKS if len(shards) > 2 else FIRST_BUSY_TICKS
@@ -110,7 +118,7 @@ class ShardSplitter:
     async def split(self, shard: ShardId, at: bytes | None) -> ShardId:
         """Split a shard by hand, at a key or where it balances; the new shard. Raises QueryError, ConsensusError.
 
-        It waits for large transactions in the shard. The boundary is sticky.
+        It waits for large transactions in the shard. The boundary is sticky. StorageError 53000: a node has no room.
         """
         controller, began = self._controller, self._controller.now()
         while True:
@@ -129,6 +137,8 @@ class ShardSplitter:
 
     async def _split(self, shard: ShardId, at: bytes, *, sticky: bool = False, why: str = "") -> ShardId:
         controller = self._controller
+        if controller.roomless() and (nodes := self._without_room(controller.sight_of(shard).state)):
+            raise no_room(nodes)
         child = await self._map.split(shard, at, sticky=sticky)
         controller.event(f"shard {shard} is split{why}: shard {child} has its upper part")
         controller.usage.divide(shard, child)

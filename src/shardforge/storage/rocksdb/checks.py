@@ -10,8 +10,9 @@ import rocksdict
 
 from shardforge.errors import StorageError
 from shardforge.storage.checks import Check, reading
+from shardforge.storage.open_files import DATA_FILES_MAX
 from shardforge.storage.rocksdb.errors import is_about_list
-from shardforge.storage.rocksdb.options import OPEN_FILES_MAX, until
+from shardforge.storage.rocksdb.options import until
 
 
 class FileChecks:
@@ -40,7 +41,7 @@ class FileChecks:
 
     def _view(self) -> rocksdict.Rdict:
         options = rocksdict.Options(raw_mode=True)
-        options.set_max_open_files(OPEN_FILES_MAX)
+        options.set_max_open_files(DATA_FILES_MAX)  # it opens only the first few, and those that it reads
         return rocksdict.Rdict(str(self._folder), options, {"default": options}, rocksdict.AccessType.read_only())
 
     def _check_list(self, _: int) -> tuple[int, bool]:

@@ -121,7 +121,7 @@ class RocksEngine:
         try:
             self._anchor = new_anchor(path)
             files = file_size(measure(path).total)
-            options = options_of(shared.cache, shared.write_buffers, memory, compression, files, damaged=damaged)
+            options = options_of(shared, memory, compression, files, damaged=damaged)
             # Without the second mention an existing database gets the options of its first day, and a small cache.
             self._database = rocksdict.Rdict(f"{self._anchor}/..", options, {"default": options})
         except Exception as error:

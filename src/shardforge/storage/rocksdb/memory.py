@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import rocksdict
 
 from shardforge.storage.engine import EngineClosedError
+from shardforge.storage.open_files import DATA_FILES_MAX
 
 if TYPE_CHECKING:
     from shardforge.storage.rocksdb.engine import RocksEngine
@@ -20,7 +21,9 @@ ROOMY: Final = 16
 class SharedMemory:
     """Block cache and memtable budget of one node, shared by its shards' engines."""
 
-    def __init__(self, block_cache_size: int, write_buffer_size: int) -> None:
+    def __init__(self, block_cache_size: int, write_buffer_size: int, data_files: int = DATA_FILES_MAX) -> None:
+        self.data_files = data_files
+        """The files that each engine may keep open."""
         self.cache = rocksdict.Cache(block_cache_size)
         self.write_buffer_size = write_buffer_size
         self.write_buffers = rocksdict.WriteBufferManager(write_buffer_size, False)

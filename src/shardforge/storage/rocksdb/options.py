@@ -8,11 +8,13 @@ from typing import Any, Final
 import rocksdict
 
 from shardforge.storage.engine import Compression
+from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.space import COMPACTED_FILES
 from shardforge.storage.sst.writer import table_options
 
 _MEGABYTE: Final = 1 << 20
-OPEN_FILES_MAX: Final = 256
+_NOT_FOR_DATA: Final = 10
+"""RocksDB takes so many off `max_open_files` for its other files."""
 _BACKGROUND_JOBS_MAX: Final = 2
 _INFO_LOGS_KEPT: Final = 2
 _MEMTABLES_MAX: Final = 4
@@ -53,8 +55,7 @@ def _compression(name: Compression) -> Any:
 
 
 def options_of(
-    cache: rocksdict.Cache,
-    write_buffers: rocksdict.WriteBufferManager,
+    shared: SharedMemory,
     write_buffer_size: int,
     compression: Compression,
     file_size: int,
@@ -66,13 +67,13 @@ def options_of(
     `damaged`: it opens though files cannot be read, which fails when they are asked for, and it rewrites none.
     """
     table = table_options()
-    table.set_block_cache(cache)
+    table.set_block_cache(shared.cache)
     table.set_cache_index_and_filter_blocks(True)
     table.set_pin_l0_filter_and_index_blocks_in_cache(True)
     options = rocksdict.Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_block_based_table_factory(table)
-    options.set_write_buffer_manager(write_buffers)
+    options.set_write_buffer_manager(shared.write_buffers)
     options.set_write_buffer_size(write_buffer_size)
     options.set_max_write_buffer_number(_MEMTABLES_MAX)
     options.set_arena_block_size(_ARENA_BLOCK_SIZE)
@@ -87,7 +88,7 @@ def options_of(
     options.set_level_zero_stop_writes_trigger(_NEVER)
     options.set_soft_pending_compaction_bytes_limit(0)
     options.set_hard_pending_compaction_bytes_limit(0)
-    options.set_max_open_files(OPEN_FILES_MAX)
+    options.set_max_open_files(shared.data_files + _NOT_FOR_DATA)
     options.set_table_cache_num_shard_bits(1)  # in the default 64 parts, a file is closed when five fall into one
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
     options.set_avoid_unnecessary_blocking_io(True)  # else the last reader of old files removes them, on the event loop
