@@ -10,11 +10,12 @@ import logging
 from functools import partial
 
 from shardforge.errors import DatabaseError
+from shardforge.ids import ShardId
 from shardforge.ports import Blocking, Clock
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.host import Host
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.space import Disk, Pressure, Space
+from shardforge.storage.space import Disk, Pressure, Space, logs_size
 
 TICK_SECONDS = 1.0
 HURRY_SECONDS = 0.2
@@ -23,6 +24,10 @@ CLEAN_SECONDS = 2.0
 """How often is cleaned up while there is little room."""
 STAY_SECONDS = 1.0
 """How long the disk counts as full, or nearly so, once it was: flushes and compactions make its free space jump."""
+IDLE_SECONDS = 10.0
+"""How often the logs are added up. A shard that has applied nothing since the last time is idle."""
+SMALL_LOG_BYTES = 1 << 20
+"""A log keeps its file up to this size, so a cut would free nothing."""
 
 log = logging.getLogger("shardforge.node")
 error_log = logging.getLogger("shardforge.error")
@@ -44,6 +49,9 @@ class DiskWatch:
         self._blocking = blocking
         self._clock = clock
         self._cleaned_at = self._worse_at = float("-inf")
+        self._summed_at = float("-inf")
+        self._applied: dict[ShardId, int] = {}
+        """Each replica's last entry when the logs were added up."""
         self._looking = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
@@ -64,6 +72,8 @@ class DiskWatch:
             try:
                 await self.look()
                 await self._clean()
+                if self._now() - self._summed_at >= IDLE_SECONDS:
+                    await self.cut_idle_logs()
             except (OSError, DatabaseError) as error:
                 log.warning("the disk could not be cleaned up: %s", error)
 
@@ -107,6 +117,23 @@ class DiskWatch:
                 await replica.compactions.tick(lacks_space=host.lacks_space())
                 if shrinks:
                     await replica.flush(shrink=True)
+
+    async def cut_idle_logs(self) -> None:
+        """Cut the largest logs of idle shards, until all logs keep within the node's sum.
+
+        A busy shard cuts its own log, and keeps the end for followers that lag.
+        """
+        host, replicas, before = self._host, self._host.replicas, self._applied
+        self._summed_at, self._applied = self._now(), {replica.id: replica.applied for replica in replicas}
+        data = sum(replica.size_bytes for replica in replicas if replica.is_whole)
+        excess = sum(replica.log_bytes for replica in replicas) - logs_size(data, host.space.total)
+        for replica in sorted(replicas, key=lambda one: -one.log_bytes):
+            size = replica.log_bytes
+            if excess <= 0 or size <= SMALL_LOG_BYTES:
+                return
+            if host.find(replica.id) is replica and replica.is_whole and replica.applied == before.get(replica.id):
+                excess -= size
+                await replica.flush(shrink=True)
 
     @staticmethod
     def _tell(space: Space) -> None:

@@ -109,6 +109,11 @@ class StateMachine:
         return 0 if self._installing or self._released else self.engine.approximate_size()
 
     @property
+    def log_bytes(self) -> int:
+        """The size of its log."""
+        return self._log.size
+
+    @property
     def unwritten_bytes(self) -> int:
         """The bytes that the replica has accepted, and still has to write to the disk."""
         return self.statistics().get("memtable_bytes", 0) + self._promised

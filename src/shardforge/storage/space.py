@@ -31,6 +31,9 @@ FILE_SHARE: Final = 64
 COMPACTED_FILES: Final = 6
 """A compaction rewrites about so many files, and frees them only at its end."""
 SEGMENT_BYTES_MIN: Final = 4 << 20
+LOGS_BYTES_MIN: Final = 32 << 20
+LOGS_FILES_MAX: Final = 8
+LOGS_TIMES_DATA: Final = 4
 INODES_MIN: Final = 16
 """A disk that can name fewer new files is full."""
 NAME: Final = "reserve"
@@ -73,6 +76,14 @@ def reserve_size(total: int) -> int:
 def file_size(total: int) -> int:
     """The size of data files on a disk of that size (0: unknown). Space is freed by whole files."""
     return min(FILE_BYTES_MAX, max(FILE_BYTES_MIN, total // FILE_SHARE)) if total else FILE_BYTES_MAX
+
+
+def logs_size(data: int, total: int) -> int:
+    """The sum for all logs of a node with so many bytes of data, on a disk of that size.
+
+    A log spares a replica that was away a copy of the data, so it is of no use where it is far larger than that.
+    """
+    return min(LOGS_FILES_MAX * file_size(total), max(LOGS_BYTES_MIN, LOGS_TIMES_DATA * data))
 
 
 def segment_size(path: Path) -> int:
