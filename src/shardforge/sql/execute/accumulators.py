@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from operator import itemgetter
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
@@ -26,6 +26,8 @@ from shardforge.sql.functions.aggregates.plain import AggregateImplementation, a
 from shardforge.sql.types.registry import format_type
 
 _KEY = itemgetter(0)
+NARROW_BYTES: Final = 56
+"""About the memory of a number, or a date, in a list."""
 
 
 class Growth:
@@ -33,7 +35,7 @@ class Growth:
 
     def __init__(self) -> None:
         self.size = 0
-        """Bytes by which states of one value have grown. It is negative if they have shrunk."""
+        """Bytes by which states have grown, beside these rows. It is negative if they have shrunk."""
         self.kept: list[Row] = []
         """Arguments that states keep in memory."""
         self.collected: list[Row] = []
@@ -162,25 +164,32 @@ class _Plain:
         self._found = found
         self._arguments = [compile_expression(arg, layout) for arg in call.args]
         self._filter = compile_optional(call.filter, layout)
-        self._is_wide = not is_narrow(call.type)
+        is_wide = not is_narrow(call.type)
+        self._folds_wide = is_wide and found.folds
+        self._keeps = is_wide and not found.folds
+        self._keeps_wide = self._keeps and not all(is_narrow(arg.type) for arg in call.args)
 
     def begin(self, ctx: Any, account: Account) -> Any:
         return self._found.init(ctx.eval) if self._found.needs_context else self._found.init()
 
     def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any:
         found, arguments, wanted = self._found, self._arguments, self._filter
-        before = state
-        kept = growth.kept if growth is not None and self._is_wide and not found.folds else None
+        before, taken = state, 0
+        kept = growth.kept if growth is not None and self._keeps_wide else None
         for part in parts(rows):
             for row in part:
                 if wanted is None or wanted(row, ctx):
                     values = [argument(row, ctx) for argument in arguments]
                     if not (found.strict and None in values):
                         state = found.step(state, *values)
+                        taken += 1
                         if kept is not None:
                             kept.append(tuple(values))
-        if self._is_wide and found.folds and growth is not None and state is not before:
-            growth.size += size_of(state) - size_of(before)
+        if growth is not None:
+            if self._keeps and kept is None:
+                growth.size += taken * len(arguments) * NARROW_BYTES
+            elif self._folds_wide and state is not before:
+                growth.size += size_of(state) - size_of(before)
         return state
 
     def end(self, state: Any, ctx: Any) -> Any:

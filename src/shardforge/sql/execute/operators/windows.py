@@ -169,7 +169,8 @@ class Window(Operator):
         rows = kept.as_sequence()
         peers = Peers([order(row, run) for order in self._order] for row in rows)
         results = [iter(compute(rows, peers, run)) for compute in self._calls]
-        for portion in chunks(rows) if kept.file is None else kept.file:
+        portions: Iterable[Sequence[Row]] = (rows,) if kept.count <= BATCH_ROWS else chunks(rows)
+        for portion in portions if kept.file is None else kept.file:
             yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
 
     def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[KeptRows]:

@@ -24,6 +24,8 @@ BLOCK_BYTES: Final = 16 * 1024
 """The keys of a block take about so much memory. It is little, because a block is read for a single key."""
 BLOCKS_READ: Final = 16
 """So many blocks are read at once."""
+KEYS_COUNTED: Final = 16
+"""So many new keys are counted together, because each step of a recursion may bring only one."""
 FILTER_BYTES_MAX: Final = 8 * 1024 * 1024
 
 
@@ -81,6 +83,7 @@ class SeenKeys:
     def __init__(self, run: Run) -> None:
         self._run = run
         self._newest: MutableMapping[Row, None] = {}
+        self._uncounted: list[Row] = []
         self._account = Account(run)
         self._files: list[_KeyFile] = []
         """Each has over twice as many keys as the next one, so they are few."""
@@ -89,24 +92,24 @@ class SeenKeys:
 
     def fresh(self, keys: Sequence[Row], rows: Sequence[Row]) -> list[Row]:
         """The rows whose keys are new. These are seen from now on."""
-        newest, stored = self._newest, self._stored(keys)
-        found, new_keys = [], []
+        newest, new_keys = self._newest, self._uncounted
+        stored = self._stored(keys) if self._files else ()
+        found = []
         for key, row in zip(keys, rows, strict=True):
-            if key not in newest and not (stored and key in stored):
+            if key not in newest and key not in stored:
                 newest[key] = None
                 new_keys.append(key)
                 found.append(row)
-        if found:
+        if len(new_keys) >= KEYS_COUNTED:
             self._newest = roomy(newest)
-            self._account.keep_bytes(size_of_rows(new_keys) + ENTRY_BYTES * len(found))
+            self._account.keep_bytes(size_of_rows(new_keys) + ENTRY_BYTES * len(new_keys))
+            new_keys.clear()
             if self._account.is_full:
                 self._spill()
         return found
 
-    def _stored(self, keys: Sequence[Row]) -> set[Row] | None:
-        """Those of the keys that are in files. None: there is no file."""
-        if not self._files:
-            return None
+    def _stored(self, keys: Sequence[Row]) -> set[Row]:
+        """Those of the keys that are in files."""
         bits, newest = self._filter, self._newest
         doubtful: set[Row] = set()
         for key in each(keys):
