@@ -10,8 +10,8 @@ from shardforge.storage import spill
 from tests.inprocess import run, running_node, session_of
 
 SEED = 1
-ROWS = 500
-WIDTH = 32_000
+ROWS = 256
+WIDTH = 64_000
 """Of a value. All values of a source take 16 MB."""
 MEMORY = 500_000
 PEAK_MAX = 9_000_000
@@ -30,7 +30,7 @@ KINDS = {
 ORDERED = {
     "sort": "SELECT v, g FROM {a} ORDER BY v {direction}, g",
     "sort with ties": "SELECT v, g FROM {a} ORDER BY g % 7 {direction}",
-    "first rows": "SELECT v, g FROM {a} ORDER BY g % 97 {direction} LIMIT 400",
+    "first rows": "SELECT v, g FROM {a} ORDER BY g % 97 {direction} LIMIT 200",
     "distinct on": "SELECT DISTINCT ON (v) v, g FROM {a} ORDER BY v, g {direction}",
     "window": "SELECT lag(v, 2) OVER w, rank() OVER w + count(v) OVER w FROM {a} WINDOW w AS (ORDER BY g {direction})",
     "partitions": "SELECT first_value(v) OVER (PARTITION BY g % 3 ORDER BY v {direction}), g FROM {a}",
