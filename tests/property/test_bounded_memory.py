@@ -46,7 +46,7 @@ UNORDERED = {
     "collected by many": "SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY v), count(*) FROM {a} GROUP BY g % 100",
     "percentile": "SELECT percentile_disc(0.9) WITHIN GROUP (ORDER BY v {direction}), count(*) FROM {a}",
     "hypothetical": "SELECT any_value(v), dense_rank(NULL) WITHIN GROUP (ORDER BY v) FROM {a}",
-    "except": "SELECT v, 0 FROM {a} EXCEPT SELECT v, 0 FROM {b} WHERE g < 9",
+    "except": "SELECT v, 0 FROM {a} EXCEPT SELECT v, 0 FROM {b} WHERE g < 3",
     "set operation": "SELECT v, 0 FROM {a} {operation} SELECT v, 0 FROM {b}",
     "join": "SELECT a.v, b.g FROM {a} {join} JOIN {b} ON a.v = b.v",
 }
