@@ -103,7 +103,7 @@ class Client:
         return answer
 
     async def _watched(self, work: Callable[[Session], Awaitable[T]], session: Session) -> T:
-        """READ COMMITTED may get 40001 only if a process has missed a reclaim, or a commit was aborted by force."""
+        """READ COMMITTED may get 40001 only if a silent process has lost its locks, or a commit was aborted."""
         watched, excuses = _WatchedSession(session), self._excuses_a_while_ago()
         try:
             return await work(cast("Session", watched))

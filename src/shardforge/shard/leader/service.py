@@ -79,7 +79,7 @@ class Leaders:
         self.garbage = GarbageCollector(self.led, oracle, clock, retention_us, self.host.lacks_space)
         self.reclaims = 0
         self.locks_lost = 0
-        """Reclaims that a process has missed, and commits that were aborted for its silence."""
+        """Reclaims that a process has missed, its death while it held locks, and commits aborted for its silence."""
         self.orphans_resolved = 0
         self._tasks = Tasks()
         self._inbox = Inbox(self.led, client.network, self.host.peers)
@@ -267,9 +267,10 @@ class Leaders:
 
     def _on_roster(self) -> None:
         before, self._members = self._members, self.oracle.members
-        if before.keys() - self._members.keys():
+        if dead := before.keys() - self._members.keys():
             for leader in self.led.values():
                 leader.has_strays = True
+                self.locks_lost += len(dead.intersection(map(incarnation_of, leader.holders)))  # rule R8
 
     async def watch(self) -> None:
         """Look after slow calls and orphans, until cancelled."""
