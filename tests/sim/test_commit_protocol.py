@@ -70,7 +70,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "newest reads do not wait": (
         scenes.a_read_without_a_timestamp_meets_an_intent,
-        mutated(Leader.try_newest, "self.pending.by_key.get(key)", "None"),
+        mutated(Leader.try_newest, "self.pending.on(key)", "None"),
     ),
     "newest timestamps are forgotten": (
         scenes.a_short_scan_at_the_leader_follows_a_commit,

@@ -337,6 +337,12 @@ class SqlConfig:
         'a size like "32MB", 1MB or more',
         "Uncommitted writes of a transaction beyond this size go to their shards before the commit.",
     )
+    transaction_row_locks: int = key(
+        0,
+        values.integer(0, 1_000_000_000),
+        "an integer from 0 to 1000000000",
+        "Beyond so many row locks, a transaction locks spans of rows. 0: by the transaction_memory that is left.",
+    )
     auto_analyze: bool = key(
         True,
         values.flag,

@@ -7,21 +7,19 @@ looks at `pending` first (rule R2); a follower has no pending commits.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from functools import partial
 
 from shardforge.errors import QueryError
-from shardforge.ids import INFINITY
-from shardforge.scheduler.yielding import preemptible
+from shardforge.ids import INFINITY, TxnId
+from shardforge.scheduler.yielding import preemptible, unbroken
 from shardforge.shard.command import Intent, KeyValue, decode_intent, intent_at
+from shardforge.shard.leader.key_spans import PLACE_BYTES
 from shardforge.shard.leader.pending import Pending
 from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
-from shardforge.storage.engine import Outline, Pair, Snapshot, Sparse
+from shardforge.storage.engine import Engine, Outline, Pair, Snapshot, Sparse
 from shardforge.storage.newest_cache import ABSENT, Entry
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
-
-PLACE_BYTES: Final = 11
-"""Keys of one bucket, table and index have these bytes in common (see `keys`)."""
 
 
 class LargeRowError(Exception):
@@ -35,6 +33,12 @@ class LargeRowError(Exception):
 
 async def _version_at(view: Snapshot, key: bytes, timestamp: int) -> mvcc.Version | None:
     return mvcc.version_at(view, key, timestamp)
+
+
+def _writer_of(engine: Engine, key: bytes) -> TxnId | None:
+    """The transaction that has an intent on a key. Nobody else runs meanwhile. Raises DamageError."""
+    intent = unbroken(intent_at, engine, key)
+    return None if intent is None else intent.txn
 
 
 def _runs(keys: Iterable[bytes]) -> Iterable[list[bytes]]:
@@ -63,7 +67,8 @@ class ShardReader:
         self.descriptor = replica.descriptor
         self.engine = replica.engine
         self.gaps = replica.gaps
-        self.pending = Pending()
+        self.writer_of = partial(_writer_of, self.engine)
+        self.pending = Pending(self.writer_of)
         self._outline = Outline(self.engine)
         self._cache = replica.cache
 
@@ -121,7 +126,7 @@ class ShardReader:
         None: a key has a row or a commit under way, or that cannot be told at once.
         """
         cache, outline = self._cache, self._outline
-        if self.pending.by_key.has_any(keys):
+        if self.pending.has_any(keys):
             return None
         deleted: dict[bytes, int] = {}
         unknown: list[bytes] = []

@@ -23,7 +23,7 @@ METHOD: Final = "shard"
 AnyCall: TypeAlias = (
     m.ReadKeys | m.ScanSpans | m.ScanPastDamage | m.IntentsIn | m.IntentsOn | m.VersionsIn | m.ReadChanges
     | m.LandmarksIn | m.PairsIn | m.ReadPortion | m.Measure | m.Close | m.Describe
-    | m.LockRow | m.LockFree | m.LockNext | m.Unlock
+    | m.LockRow | m.LockFree | m.LockNext | m.LockSpans | m.Unlock
     | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
     | m.ListPending | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
     | m.Stream | m.UndoPrewrite | m.Order | Pull

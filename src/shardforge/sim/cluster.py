@@ -73,7 +73,7 @@ def founding_shards(count: int, nodes: int) -> list[ShardDescriptor]:
     return initial_shards(count, [NodeId(n + 1) for n in range(min(FACTOR, nodes))])
 
 
-def _config(*, asynchronous: bool, streaming: bool, analyzing: bool) -> Config:
+def _config(*, asynchronous: bool, streaming: bool, escalating: bool, analyzing: bool) -> Config:
     config = Config()
     stream_size = 1 if streaming else config.sql.transaction_stream_size
     return replace(
@@ -94,7 +94,12 @@ def _config(*, asynchronous: bool, streaming: bool, analyzing: bool) -> Config:
             max_shard_load=SHARD_LOAD_MAX,
             merge_after_sec=0,
         ),
-        sql=replace(config.sql, transaction_stream_size=stream_size, auto_analyze=analyzing),
+        sql=replace(
+            config.sql,
+            transaction_stream_size=stream_size,
+            transaction_row_locks=int(escalating),
+            auto_analyze=analyzing,
+        ),
         columns=replace(config.columns, enabled=False),  # it works on threads
     )
 
@@ -136,7 +141,10 @@ class SimNode:
         self._kept_version = VersionState.at(version)
         self.on_key: Callable[[], None] = lambda: None
         self._world = world
-        self._config = configure(_config(asynchronous=asynchronous, streaming=streaming, analyzing=analyzing))
+        escalating = streaming and number % 2 == 1  # so that locks on spans meet each other, and row locks too
+        self._config = configure(
+            _config(asynchronous=asynchronous, streaming=streaming, escalating=escalating, analyzing=analyzing)
+        )
         self._settings = settings
         self._everyone = {NodeId(n): f"node{n}" for n in range(1, nodes + 1)}
         self._observers = {NodeId(n) for n in range(nodes - observers + 1, nodes + 1)}

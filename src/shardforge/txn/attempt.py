@@ -47,7 +47,8 @@ class Attempt:
 
 def is_large(transaction: Transaction) -> bool:
     """Whether its leaders end a transaction in steps."""
-    return transaction.streamed is not None or len(transaction.locks) > LOCKS_A_TURN
+    locks = transaction.row_locks
+    return transaction.streamed is not None or locks.spans is not None or len(locks.held) > LOCKS_A_TURN
 
 
 def _parts(router: Router[Shard], transaction: Transaction) -> dict[Shard, list[KeyValue]]:

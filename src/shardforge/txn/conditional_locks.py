@@ -31,7 +31,7 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
     It takes all or none: two statements that lock the same keys in the same order must not deadlock.
     """
     locks, shard_of = transaction.locks, coordinator.router.shard_of
-    if locks.has_any(keys):  # what it has written is among them
+    if locks.has_any(keys):  # what it has written is among them, unless the caller has found it by its spans
         return False
     shards: dict[Shard, list[bytes]] = {}
     for key in keys:
@@ -40,7 +40,7 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
     for shard, wanted in shards.items():
         if shard.local is None:
             return False
-        since = shard.local.vacant_since(wanted)
+        since = shard.local.vacant_since(transaction.id, wanted)
         if since is None or (since > transaction.snapshot and transaction.isolation is not Isolation.READ_COMMITTED):
             return False
         places.append((shard.local, wanted))

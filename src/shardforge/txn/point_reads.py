@@ -22,10 +22,10 @@ KEYS_A_CALL: Final = 1_000
 def try_version(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:
     """The committed version of a key at a timestamp, if that is known without waiting."""
     reader = shard.reader(timestamp)
-    if reader is None or key in reader.pending.by_key:
+    if reader is None:
         return None
     try:
-        return reader.try_version(key, timestamp)
+        return reader.try_version(key, timestamp) if reader.pending.on(key) is None else None
     except (DamageError, LargeRowError):  # a call can wait for the repair, or read in slices
         return None
 
@@ -83,20 +83,19 @@ async def get_many(transaction: Transaction, client: ShardClient, keys: Sequence
         return await values_at(client, keys, timestamp)
     found: list[bytes | None] = []
     stored: list[int] = []
-    intents: list[int] = []
+    intents: dict[bytes, bytes | None] = {}
+    if streamed is not None:
+        intents = await streamed.values(transaction, [key for key in each(keys) if writes.seen(key)[0] is None])
     for key in each(keys):
         seen, own = writes.seen(key)
-        if seen is None and streamed is not None and streamed.wrote(key):
-            intents.append(len(found))
+        if key in intents:
+            own = intents[key]
         elif not seen:
             stored.append(len(found))
             if reads is not None:
                 reads.keys[key] = None
         found.append(own)
     values = await values_at(client, [keys[place] for place in stored], timestamp)
-    if streamed is not None and intents:
-        takes_long()
-        values += await streamed.values(transaction, [keys[place] for place in intents])
-    for place, value in zip(stored + intents, values, strict=True):
+    for place, value in zip(stored, values, strict=True):
         found[place] = value
     return found

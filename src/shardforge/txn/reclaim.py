@@ -46,7 +46,8 @@ class ReclaimedLocks:
                 locks = [(key, lock.strength, lock.version) for key, lock in held if lock is not None]
                 lock_epoch = transaction.row_locks.lock_epoch_in(span)
                 streaming = transaction.state is not TxnState.PREWRITING
-                claims.append(ReclaimedLock(transaction.id, lock_epoch, streaming, locks))
+                spans = () if keys else transaction.row_locks.spans_in(span)
+                claims.append(ReclaimedLock(transaction.id, lock_epoch, streaming, locks, spans))
             looked += len(keys)
             if looked >= KEYS_A_PAGE:
                 self._begun[shard] = tenure, left
@@ -57,5 +58,6 @@ class ReclaimedLocks:
         for transaction in list(self._live.values()):
             if any(shard.descriptor.span.overlaps(*span.bounds) for shard in transaction.row_locks.shards):
                 for keys in map(list, transaction.locks.parts()):
-                    for first in range(0, max(len(keys), 1), KEYS_A_PAGE):
+                    for first in range(0, len(keys), KEYS_A_PAGE):
                         yield transaction, keys[first : first + KEYS_A_PAGE]
+                yield transaction, []  # its spans come last, so they hold what it has given back between two pages

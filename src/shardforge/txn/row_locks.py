@@ -18,6 +18,7 @@ from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import ended
 from shardforge.shard.client import Shard, ask_all
 from shardforge.shard.descriptor import Span
+from shardforge.shard.leader.key_spans import KeySpans, SpanLock
 from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import (
@@ -47,6 +48,8 @@ KEYS_A_CALL: Final = 256
 """The newest versions of so many keys are read together, in a millisecond or two."""
 
 Returned: TypeAlias = list[tuple[bytes, LockStrength | None]]
+SpanKind: TypeAlias = tuple[LockStrength, bool]
+"""The first two fields of a `SpanLock`."""
 
 
 class Serial(NamedTuple):
@@ -74,6 +77,10 @@ class RowLocks:
 
     def __init__(self, coordinator: Coordinator, txn: TxnId) -> None:
         self.held: KeyTable[HeldLock] = KeyTable()
+        self.spans: dict[SpanKind, KeySpans] | None = None
+        """They hold the rows that `held` has forgotten (`escalation`)."""
+        self.unescalated = 0
+        """So many locks stayed in `held` at the last escalation."""
         self.shards: dict[Shard, Timestamp] = {}
         """The shards that know of the transaction, each with the reclaim of its oldest lock there, or NO_LOCKS."""
         self.abandoned = False
@@ -118,6 +125,16 @@ class RowLocks:
             if shard.descriptor.span.overlaps(span.start, span.end)
         ]
         return min(lock_epochs, default=NO_LOCKS)
+
+    def spans_in(self, span: Span) -> list[SpanLock]:
+        """Its locks on spans in a shard."""
+        found = [SpanLock(kind[0], kind[1], spans.within(*span.bounds)) for kind, spans in (self.spans or {}).items()]
+        return [lock for lock in found if lock.bounds]
+
+    @property
+    def holds_any(self) -> bool:
+        """Whether it has a lock to lose."""
+        return len(self.held) > 0 or self.spans is not None
 
     async def check(self) -> None:
         """Raise 40001 unless the locks have stood until now (rule R4). Raises 57P03."""

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.keytables import KeyTable
+from shardforge.shard.leader.key_spans import KeySpans
 from shardforge.shard.leader.locks import LockStrength
 
 
@@ -50,7 +51,7 @@ class HeldLock(NamedTuple):
 
     strength: LockStrength
     version: Timestamp
-    """The row's newest version when the lock was granted; 0: none."""
+    """The row's newest version when the lock was granted; 0: the key had no row."""
 
 
 class ReadSet:
@@ -61,6 +62,13 @@ class ReadSet:
     def __init__(self) -> None:
         self.keys: KeyTable[None] = KeyTable()
         self.spans: list[list[bytes]] = []
+
+    def forget_keys(self) -> None:
+        """Let spans stand for the keys. A change between two of them counts as a conflict from now on. It yields."""
+        spans = KeySpans()
+        spans.add(self.keys)
+        self.spans += [[start, end] for start, end in spans.bounds]
+        self.keys.clear()
 
     def open_span(self, start: bytes, end: bytes, *, reverse: bool) -> list[bytes]:
         """A span of which nothing has been read yet."""

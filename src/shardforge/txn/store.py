@@ -46,7 +46,11 @@ class Store:
             snapshots,
             services.leaders.waits,
             asynchronous=config.replication.async_replication,
-            memory=WriteMemory(sql.transaction_memory, min(sql.transaction_stream_size, sql.transaction_memory // 4)),
+            memory=WriteMemory(
+                sql.transaction_memory,
+                min(sql.transaction_stream_size, sql.transaction_memory // 4),
+                sql.transaction_row_locks,
+            ),
         )
         coordinator.frozen = self.host.frozen
         coordinator.watches = services.watches

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from shardforge.errors import DatabaseError, QueryError, TransactionError, serialization_failure
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import each, free_later, takes_long, yield_now, yield_point
+from shardforge.scheduler.yielding import each, free_later, preemptible, yield_now, yield_point
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
@@ -27,12 +27,14 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.bulk.streamed import load, stream
 from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, not_granted, set_back
+from shardforge.txn.escalation import escalate
 from shardforge.txn.point_reads import get_many, try_version, values_at
 from shardforge.txn.read_views import PresentView, ReadView
 from shardforge.txn.reader import Reader
 from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, try_fetch
 from shardforge.txn.rows import HeldLock, Isolation, Locked, ReadSet, WaitPolicy
 from shardforge.txn.states import TxnState, may_follow
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -132,8 +134,14 @@ class Transaction(Reader):
         return bool(self.writes.values) or self.streamed is not None
 
     def has_changed(self, key: bytes) -> bool:
-        """Whether it has written or deleted a key."""
-        return key in self.writes.values or self._is_intent(key)
+        """Whether it may have written or deleted a key. Only after an escalation is there any doubt."""
+        return key in self.writes.values or self._may_be_intent(key)
+
+    async def changed_among(self, keys: Sequence[bytes]) -> set[bytes]:
+        """Exactly those of the keys that it has written or deleted."""
+        if self.row_locks.spans is None:
+            return {key for key in keys if self.has_changed(key)}
+        return set(await self._intents_on(keys)) | {key for key in keys if key in self.writes.values}
 
     # ---- reads -----------------------------------------------------------------------------------
 
@@ -205,9 +213,10 @@ class Transaction(Reader):
             seen, value = self.writes.seen(key)
             if seen:
                 return value
-            if seen is None and self._is_intent(key):
-                takes_long()
-                return await self._streamed_value(key)
+            if seen is None and self._may_be_intent(key):
+                own = await self._intents_on((key,))
+                if own:
+                    return own[key]
         timestamp = self.snapshot or await self.read_timestamp()
         if self.reads is not None:
             self.reads.keys[key] = None
@@ -243,6 +252,8 @@ class Transaction(Reader):
         """
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
+        if self._is_escalation_due():
+            await self._escalate()
         result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else Pile()
         of_statement = self.row_locks.has_ahead  # see `statement_locks`
         try:
@@ -272,8 +283,7 @@ class Transaction(Reader):
             try_fetch(router, keys)
         own: dict[bytes, bytes | None] = {}
         if self.streamed is not None:
-            intents = [key for key in keys if self._is_intent(key) and self._holds(key, strength)]
-            own = dict(zip(intents, await self.streamed.values(self, intents), strict=True))
+            own = await self._locked_intents(keys, strength)
         for place, key in enumerate(each(keys), start):
             if key in own and key not in self.writes.values:
                 result.append(Locked(key, granted=True, value=own[key], changed=False))
@@ -288,6 +298,13 @@ class Transaction(Reader):
                     self.try_lock_row(key, strength, policy) or await self.lock_in_turn(key, strength, policy)
                 )
 
+    async def _locked_intents(self, keys: Sequence[bytes], strength: LockStrength) -> dict[bytes, bytes | None]:
+        """The values of its intents on those keys that need no stronger lock."""
+        if self.row_locks.spans is None:
+            return await self._intents_on([key for key in keys if self._holds(key, strength)])
+        own = await self._intents_on(keys)
+        return {key: value for key, value in own.items() if strength <= _WRITE_STRENGTH or self._holds(key, strength)}
+
     async def lock_new(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Lock for writing what hardly any row has: keys of rows to come. What is stored under those that a row has.
 
@@ -295,7 +312,8 @@ class Transaction(Reader):
         """
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
-        if lock_vacant(self, self._coordinator, keys):
+        rewrites = self.row_locks.spans is not None and bool(await self.changed_among(keys))
+        if not rewrites and lock_vacant(self, self._coordinator, keys):
             if self._savepoints:
                 self.lock_log += [(key, None) for key in keys]
             return {}
@@ -319,14 +337,14 @@ class Transaction(Reader):
         """Whether a row is worth locking ahead: only a leader in another process knows it, and has not been asked."""
         if self._coordinator.router.shard_of(key).local is not None or self.row_locks.is_ahead(key):
             return False
-        return not self._has_own(key, strength) and not self._is_intent(key)
+        return not self._has_own(key, strength) and not self._may_be_intent(key)
 
     def try_lock_row(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
         """Lock one row without a call: its leader is here, it is locked ahead, or it is the transaction's own."""
         if self._has_own(key, strength):
             return Locked(key, granted=True, value=self.writes.values[key], changed=False)
         existing = policy is WaitPolicy.EXISTING
-        if self._is_intent(key) or (existing and self.isolation is not Isolation.READ_COMMITTED):
+        if self._may_be_intent(key) or (existing and self.isolation is not Isolation.READ_COMMITTED):
             return None  # its snapshot decides whether there is a row
         locks, shard = self.row_locks, self._coordinator.router.shard_of(key)
         leader, last = shard.local, locks.last
@@ -343,10 +361,11 @@ class Transaction(Reader):
             locks.try_enter(self, shard) and leader.try_lock(self.id, locks.next_step(), key, strength, newest[0])
         ):
             return None
-        self._note_lock(key, strength, newest[0])
+        self._note_lock(key, strength, newest)
         return self._locked(key, newest, strength, policy)
 
-    def _note_lock(self, key: bytes, strength: LockStrength, version: int) -> None:
+    def _note_lock(self, key: bytes, strength: LockStrength, newest: Entry) -> None:
+        version = 0 if newest[1] is None else newest[0]
         held, last = self.locks.get(key), self._last  # many rows have the same: they keep one for all
         if held is not None and held.strength >= strength:
             strength = held.strength
@@ -363,11 +382,14 @@ class Transaction(Reader):
             if await self.get(key) is None:
                 return Locked(key, granted=False, value=None, changed=False)
             patience = LockWaitPolicy.ALWAYS
+        own = await self._intents_on((key,)) if self._may_be_intent(key) and key not in self.writes.values else None
+        if own and patience is not LockWaitPolicy.NEVER:
+            patience = LockWaitPolicy.ALWAYS
         ahead = self.row_locks.from_ahead(key, strength)
         row = (True, ahead) if ahead is not None else await self.row_locks.take(self, key, strength, patience)
-        if row[0] and self._is_intent(key) and key not in self.writes.values:
-            self._note_lock(key, strength, row[1][0])
-            return Locked(key, granted=True, value=await self._streamed_value(key), changed=False)
+        if row[0] and own:
+            self._note_lock(key, strength, row[1])
+            return Locked(key, granted=True, value=own[key], changed=False)
         return self.note_row(key, strength, policy, row)
 
     def wait_policy(self, key: bytes, policy: WaitPolicy) -> LockWaitPolicy:
@@ -382,7 +404,7 @@ class Transaction(Reader):
         if not granted:
             return not_granted(self, key, newest, policy)
         before = self.locks.get(key)
-        self._note_lock(key, strength, newest[0])
+        self._note_lock(key, strength, newest)
         locked = self._locked(key, newest, strength, policy)
         if policy is WaitPolicy.EXISTING and locked.value is None:
             set_back(self, key, before)
@@ -392,7 +414,7 @@ class Transaction(Reader):
     async def claim(self, key: bytes) -> Entry:
         """Lock a key that is no row for itself: its newest version, also one above the snapshot."""
         _, newest = await self.row_locks.take(self, key, LockStrength.UPDATE, LockWaitPolicy.ALWAYS)
-        self._note_lock(key, LockStrength.UPDATE, newest[0])
+        self._note_lock(key, LockStrength.UPDATE, newest)
         return newest
 
     def _locked(self, key: bytes, newest: Entry, strength: LockStrength, policy: WaitPolicy) -> Locked:
@@ -455,7 +477,7 @@ class Transaction(Reader):
             self._coordinator.check_thawed(key)
         if self.read_only and not self.writes_temporary:
             raise TransactionError("cannot write in a read-only transaction", "25006")
-        if not blind:
+        if not blind and self.row_locks.spans is None:
             held = self.locks.get(key)
             assert held is not None, "a row is locked before it is written"
             assert held.strength >= _WRITE_STRENGTH, "the row lock is too weak to write"
@@ -469,13 +491,29 @@ class Transaction(Reader):
         """
         if self.writes.large:
             await stream(self._coordinator, self)
+            if self._is_escalation_due():
+                await self._escalate()
 
-    def _is_intent(self, key: bytes) -> bool:
-        return self.streamed is not None and self.streamed.wrote(key)
+    def _is_escalation_due(self) -> bool:
+        locks, most = self.row_locks, self._coordinator.memory.locks_max
+        if len(locks.held) - locks.unescalated < most and (self.streamed is None or len(self.streamed.keys) < most):
+            return False
+        gate = self._coordinator.client.host.gate
+        return not self._savepoints and not locks.has_ahead and gate.allows(ClusterVersion.V0_4)
 
-    async def _streamed_value(self, key: bytes) -> bytes | None:
-        assert self.streamed is not None, "it is one of its keys"
-        return (await self.streamed.values(self, (key,)))[0]
+    async def _escalate(self) -> None:
+        await preemptible(escalate(self, self._coordinator.memory.locks_max))
+
+    @property
+    def may_load(self) -> bool:
+        """Whether there is room for more keys of `load`. No span can stand for these, because they have no intents."""
+        return self.streamed is None or len(self.streamed.loaded) < self._coordinator.memory.locks_max
+
+    def _may_be_intent(self, key: bytes) -> bool:
+        return self.streamed is not None and self.streamed.may_have(key)
+
+    async def _intents_on(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        return {} if self.streamed is None else await self.streamed.values(self, keys)
 
     # ---- savepoints ------------------------------------------------------------------------------
 
@@ -511,7 +549,7 @@ class Transaction(Reader):
 
     async def cause_of(self, error: DatabaseError) -> DatabaseError:
         """The error to tell for a statement that has failed. Who has lost locks may have met what they kept away."""
-        if self.is_open and self.locks and error.sqlstate.startswith(_OF_ROWS):
+        if self.is_open and self.row_locks.holds_any and error.sqlstate.startswith(_OF_ROWS):
             try:
                 await self.row_locks.check()
             except DatabaseError as lost:
@@ -527,7 +565,7 @@ class Transaction(Reader):
         if self.has_written:
             await self._coordinator.await_commit(self)
         elif self.row_locks.shards:
-            await self._coordinator.finish(self, checked=bool(self.locks))
+            await self._coordinator.finish(self, checked=self.row_locks.holds_any)
         else:
             self._coordinator.forget(self)
 

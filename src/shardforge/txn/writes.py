@@ -1,6 +1,7 @@
 """Buffers the writes of transactions in the memory of the node that runs them. All buffers share one limit.
 
-What a large transaction has written leaves it before the commit (`streamed`); a place for each key stays.
+What a large transaction has written leaves it before the commit (`streamed`). A place for each key stays, until
+spans stand for these (`escalation`).
 PURE.
 """
 
@@ -23,6 +24,9 @@ STREAMED_BYTES: Final = 300
 """About what one takes besides its key once it is an intent: its place, its lock, its part of the commit (measured)."""
 STREAM_SIZE: Final = 32 << 20
 """Beyond so many bytes, writes become intents. It is the default of `sql.transaction_stream_size`."""
+LOCKS_PART: Final = 8
+"""One transaction's keys may take an eighth of the memory that is left."""
+LOCKS_MIN: Final = 10_000
 FREE_BYTES: Final = 1 << 16
 """A transaction takes so much without asking."""
 GRANT_BYTES: Final = 1 << 20
@@ -36,13 +40,19 @@ Before: TypeAlias = tuple[bool | None, bytes | None]
 class WriteMemory:
     """The memory of all transactions of a node."""
 
-    __slots__ = ("limit", "stream_size", "used")
+    __slots__ = ("_locks_max", "limit", "stream_size", "used")
 
-    def __init__(self, limit: int, stream_size: int = STREAM_SIZE) -> None:
-        """`limit`: bytes for all; `stream_size`: with more than that a transaction is large."""
+    def __init__(self, limit: int, stream_size: int = STREAM_SIZE, locks_max: int = 0) -> None:
+        """`limit`: bytes for all; `stream_size`: with more a transaction is large; `locks_max` 0: by the memory."""
+        self._locks_max = locks_max
         self.limit = limit
         self.stream_size = stream_size
         self.used = 0
+
+    @property
+    def locks_max(self) -> int:
+        """So many keys may a transaction remember now. Many large ones at once each get fewer."""
+        return self._locks_max or max(LOCKS_MIN, (self.limit - self.used) // LOCKS_PART // STREAMED_BYTES)
 
     def take(self, size: int) -> None:
         """Have so many bytes more. Raises QueryError 53200 when there are not as many."""
@@ -151,6 +161,13 @@ class WriteBuffer:
         self._size += size
         self._kept += size
         self.changes += 1
+
+    def keep_only(self, count: int) -> None:
+        """So many keys are left of those without a value here, and those that statements must not see."""
+        kept = min(self._kept, (count + sum(map(len, self.all_hidden()))) * STREAMED_BYTES)
+        self._size -= self._kept - kept
+        self._kept = kept
+        self._give_spare()
 
     def _grant(self, size: int) -> bool:
         """Have room for so many bytes in all; whether that took more memory. Raises QueryError 53200."""

@@ -141,6 +141,7 @@ PURE = (
     "config/live.py",
     "config/login_rules.py",
     "server/failed_logins.py",
+    "shard/leader/key_spans.py",
     "shard/leader/locks.py",
     "shard/leader/deadlock.py",
     "shard/descriptor.py",

@@ -162,7 +162,7 @@ def test_a_window_never_shrinks():
 
 
 def test_a_committed_key_stays_visible_below_a_newer_one():
-    pending = Pending()
+    pending = Pending(lambda _: None)
     old, new = PendingCommit(1, 5, [A]), PendingCommit(2, 20, [A, B])
     assert pending.add(old)
     assert not pending.add(new), "the outcome of the first is open"
@@ -181,7 +181,7 @@ def test_a_committed_key_stays_visible_below_a_newer_one():
 
 
 def test_a_pending_commit_set_and_taken_off_part_by_part():
-    pending = Pending()
+    pending = Pending(lambda _: None)
     old, new = PendingCommit(1, 5, [A, B]), PendingCommit(2, 20, [A, B])
     pending.open(old)
     assert pending.visible_in(A, B, 10) == [old], "scans heed what is not set yet"

@@ -25,6 +25,13 @@ SMALL = replace(
 )
 
 
+@pytest.fixture(
+    autouse=True, params=[0, pytest.param(1500, marks=pytest.mark.slow)], ids=["row locks", "locks on spans"]
+)
+def locks_max(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(globals(), "SMALL", replace(SMALL, sql=replace(SMALL.sql, transaction_row_locks=request.param)))
+
+
 def on_node(test: Callable[[Node], Awaitable[None]]) -> None:
     async def work() -> None:
         async with running_node(SMALL) as node:

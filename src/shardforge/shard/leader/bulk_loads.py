@@ -22,12 +22,12 @@ from shardforge.scheduler.waiting import settle
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
 from shardforge.shard.command import Clear, Command, Ingest, Link, Outcome, Piece, Prepare, PrepareFile
 from shardforge.shard.leader.endings import STEP
+from shardforge.shard.leader.key_spans import PLACE_BYTES
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.messages import DONE, Done, Granted, Order, Prewrite, Stream, UndoPrewrite
 from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
 from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.recovery import add_in_steps
-from shardforge.shard.reader import PLACE_BYTES
 from shardforge.shard.weights import size_of
 from shardforge.storage.rocksdb.waits import rate_at
 
@@ -37,17 +37,11 @@ WAY_SECONDS: Final = 10.0
 
 def is_way_clear(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> bool:
     """Whether no other transaction may yet commit the keys. `resolved`: committed intents have gone too."""
-    for other in leader.streams.values():
-        if other is not holder and other.streamed and other.streamed.has_any(keys):
-            return False
-    return _commit_in_way(leader, holder, keys, resolved) is None
+    return not leader.meets_stream(holder.txn, keys) and _commit_in_way(leader, holder, keys, resolved) is None
 
 
 def _commit_in_way(leader: Leader, holder: Holder, keys: Sequence[bytes], resolved: bool) -> PendingCommit | None:
-    by_key = leader.pending.by_key
-    if not by_key.has_any(keys):
-        return None
-    commits = [by_key[key] for key in keys if key in by_key]
+    commits = filter(None, map(leader.pending.on, keys if leader.pending.has_any(keys) else ()))
     return next((one for one in commits if one.txn != holder.txn and (resolved or not one.committed)), None)
 
 
@@ -136,10 +130,13 @@ async def prewrite_large(leader: Leader, holder: Holder, call: Prewrite) -> Done
 
 def _large_commit(holder: Holder) -> PendingCommit:
     """A pending commit of many keys that no scan has to sort. It yields."""
-    keys = Pile(in_order(holder.streamed or ()))
+    if holder.written is not None:
+        holder.written.add(holder.streamed or ())
+    keys = Pile(in_order(holder.streamed or ()) if holder.written is None else ())
+    commit = PendingCommit(holder.txn, Timestamp(0), keys, keys if holder.loaded is None else None)
+    commit.spans = holder.written
     if holder.loaded is None:
-        return PendingCommit(holder.txn, Timestamp(0), keys, keys)
-    commit = PendingCommit(holder.txn, Timestamp(0), keys)
+        return commit
     commit.keys = Pile(chain(each(keys), each(holder.loaded)))
     commit.places = {key[:PLACE_BYTES] for key in each(commit.keys)}
     return commit
@@ -173,6 +170,7 @@ async def undo_prewrite(leader: Leader, call: UndoPrewrite) -> Done:
 async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommit) -> None:
     """Take the pending commit off the intents of a transaction that has no timestamp, letting others run."""
     found = commit.intents if holder.streamed is None else ()  # a new leader knows them only by the pending commit
+    holder.written = commit.spans
     streamed = holder.streamed = holder.streamed or KeyTable()
     leader.streams[holder.txn] = holder
     for start in range(0, len(commit.keys), STEP):

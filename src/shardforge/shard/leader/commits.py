@@ -73,7 +73,7 @@ class _CommitCall(Writer, Generic[A]):
         leader, holder, pending = self.leader, self._holder, self.leader.pending
         keys = [key for key, _ in writes]
         self._check()
-        crowded = bool(leader.streams) or pending.by_key.has_any(keys)
+        crowded = bool(leader.streams) or pending.has_any(keys)
         if holder.busy or (crowded and not is_way_clear(leader, holder, keys, resolved=False)):
             self._in_task(partial(self._wait_for_way, keys))
             return None

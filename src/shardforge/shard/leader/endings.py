@@ -21,6 +21,7 @@ from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_lo
 from shardforge.shard.leader.messages import DONE, Done, Finish, ForgetRecords, ListPending, PendingTxns
 from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.resolution import Resolution
+from shardforge.shard.leader.span_resolution import SpanResolution
 from shardforge.shard.leader.verdicts import ABORTED, Committed, Verdict, timestamp_of, verdict_of
 from shardforge.shard.weights import size_of
 
@@ -62,7 +63,7 @@ def try_finish(leader: Leader, txn: TxnId, verdict: Verdict) -> bool:
     if holder is not None and (holder.busy or holder.streamed is not None or len(holder.locks) > LOCKS_A_TURN):
         return False
     if commit is not None and not commit.ending:
-        if commit.files or len(commit.keys) > STEP:
+        if commit.files or commit.spans is not None or len(commit.keys) > STEP:
             return False
         prepared = commit.end()
         if isinstance(verdict, Committed):
@@ -82,7 +83,10 @@ def _resolve(leader: Leader, commit: PendingCommit, prepared: bool, verdict: Ver
     if isinstance(verdict, Committed):
         commit.show()
     # Writers of the same keys order theirs behind it. Readers wait until aborted intents are gone.
-    Resolution(leader, commit.txn, verdict, commit.intents, size).begin(deferred=commit.committed)
+    if commit.spans is None:
+        Resolution(leader, commit.txn, verdict, commit.intents, size).begin(deferred=commit.committed)
+    else:
+        SpanResolution(leader, commit.txn, verdict, commit.spans).begin()
     commit.settle()
 
 
@@ -96,6 +100,8 @@ async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: 
             leader.ended.add(txn)
             keys: list[bytes] = await run_preemptible(Pile, each(streamed))
             Resolution(leader, txn, ABORTED, keys, holder.streamed_bytes).begin(deferred=False)
+        if holder.written is not None:
+            SpanResolution(leader, txn, ABORTED, holder.written).begin()
     elif not commit.ending:
         prepared = commit.end()
         try:
@@ -105,7 +111,7 @@ async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: 
             raise
         _resolve(leader, commit, prepared, verdict, holder.streamed_bytes or size_of(holder.writes))
     written = iter(holder.writes) if streamed is None else map(_as_write, streamed.items())
-    while isinstance(verdict, Committed) and (portion := list(islice(written, STEP))):
+    while isinstance(verdict, Committed) and holder.written is None and (portion := list(islice(written, STEP))):
         note_superseded(leader.garbage, portion, holder.locks, verdict.timestamp)
         await yield_now()
     releasing = leader.release(holder)

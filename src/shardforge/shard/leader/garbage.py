@@ -3,7 +3,7 @@
 A write that is applied makes its predecessor garbage from its own timestamp on, so what to collect is
 known without looking: a queue a shard, in commit order, emptied up to the *horizon*, which is the oldest
 snapshot in the cluster and, while the queue is short, the retention time. A `sweep` finds what the queue does not
-know: versions from before this node led the shard.
+know: versions from before this node led the shard, and those that very large transactions have replaced.
 
 Where much is collected, a few entries are put off, as stepping stones (`shard/sweep.py`).
 
@@ -218,6 +218,8 @@ class GarbageCollector:
             for shard, leader in list(self._led.items()):
                 if not leader.open or not self._oracle.horizon.oldest:
                     continue
+                if 0 < leader.unqueued_until <= self.horizon(retained=not lacks):
+                    leader.unqueued_until = self._unswept[shard] = Timestamp(0)
                 sweeps = self._unswept.get(shard, INFINITY) <= self._oracle.last
                 try:
                     if sweeps:

@@ -23,6 +23,7 @@ from shardforge.shard.application import nothing_prepared
 from shardforge.shard.command import Command, Commit, CommitRecord, KeyValue, Outcome, Prepare, intent_at
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
+from shardforge.shard.leader.key_spans import KeySpans
 from shardforge.shard.leader.locks import LockStrength, LockTable
 from shardforge.shard.leader.lone_changes import LoneChanges
 from shardforge.shard.leader.messages import Describe, Location, MovedError, NextLocked
@@ -30,6 +31,7 @@ from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.pending import PendingCommit, Phase
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.leader.request_rate import RequestRate
+from shardforge.shard.leader.span_locks import HeldSpans, spans_in_way
 from shardforge.shard.lease import Lease
 from shardforge.shard.proposals import Done
 from shardforge.shard.reader import LargeRowError, ShardReader
@@ -75,6 +77,8 @@ class Holder:
         self.writes: Sequence[KeyValue] = ()
         self.streamed: KeyTable[bool] | None = None
         """The keys of its early intents, and whether each leaves a row."""
+        self.written: KeySpans | None = None
+        """Where those of its early intents lie that `streamed` has forgotten."""
         self.streamed_bytes = 0
         self.loaded: KeyTable[None] | None = None
         """The keys of its rows that come in files."""
@@ -107,6 +111,7 @@ class Leader(ShardReader):
         self.over = False
         self.lease = Lease(leaders.host, replica, leaders.clock)
         self.locks = LockTable()
+        self.spans: dict[TxnId, HeldSpans] = {}
         self.holders: dict[TxnId, Holder] = {}
         self.streams: dict[TxnId, Holder] = {}
         """The holders of large transactions and loads."""
@@ -124,6 +129,8 @@ class Leader(ShardReader):
         self.listeners: list[CommitListener] = list(leaders.listeners)
         self.load = RequestRate()
         self.garbage: deque[Superseded] = deque()
+        self.unqueued_until = Timestamp(0)
+        """Commits up to this timestamp have left garbage that is not in the queue, so a sweep has to find it."""
         self.tasks = Tasks()
         self.changed = Signal()
         """Sent when it opens or ends, when its files are repaired, and when a holder's command or commit has ended."""
@@ -170,12 +177,12 @@ class Leader(ShardReader):
 
     def try_newest(self, key: bytes, *, counted: bool = True) -> Entry | None:
         """The newest committed version, if that is known without waiting (rule R2)."""
-        commit = self.pending.by_key.get(key)
-        if not self.lease.held() or (commit is not None and not commit.committed):
-            return None
-        if counted:
-            self.count(key)
         try:
+            commit = self.pending.on(key)
+            if not self.lease.held() or (commit is not None and not commit.committed):
+                return None
+            if counted:
+                self.count(key)
             return self.newest(key) if commit is None else self._unresolved(key, commit)
         except (DamageError, LargeRowError):  # a call can wait for the repair, or read in slices
             return None
@@ -242,11 +249,27 @@ class Leader(ShardReader):
 
     def take(self, holder: Holder, key: bytes, strength: LockStrength, version: int) -> bool:
         """Lock a row if nobody is in the way."""
-        if not self.locks.acquire(key, holder.txn, strength):
+        if self.meets_spans(holder.txn, key, strength) or not self.locks.acquire(key, holder.txn, strength):
             self.contended = True
             return False
         holder.locks[key] = version
         return True
+
+    def meets_spans(self, txn: TxnId, key: bytes, strength: LockStrength) -> bool:
+        """Whether another transaction's lock on a span keeps this one from a row."""
+        return len(self.spans) > 0 and spans_in_way(self, txn, key, strength) is not None
+
+    def meets_stream(self, txn: TxnId, keys: Sequence[bytes]) -> bool:
+        """Whether another transaction has streamed to one of the keys. Raises DamageError."""
+        for other in self.streams.values():
+            if other.txn == txn:
+                continue
+            if other.streamed is not None and other.streamed.has_any(keys):
+                return True
+            written = other.written
+            if written is not None and any(written.covers(key) and self.writer_of(key) == other.txn for key in keys):
+                return True
+        return False
 
     def give_back(self, holder: Holder, key: bytes, kept: LockStrength | None) -> None:
         """Weaken a lock, or release it."""
@@ -274,6 +297,8 @@ class Leader(ShardReader):
 
     def release(self, holder: Holder) -> asyncio.Task[None] | None:
         """Release the locks of a dismissed holder. Where they are many, the task that is returned does that."""
+        if self.spans and self.spans.pop(holder.txn, None) is not None:
+            self.unqueued_until = self.oracle.last  # the replaced versions were forgotten with the row locks
         if holder.committing:
             self.changed.send()
         if len(holder.locks) > LOCKS_A_TURN:
@@ -358,7 +383,9 @@ class Leader(ShardReader):
     @property
     def occupied(self) -> bool:
         """Whether a large transaction or a load is under way: the shard had better not be cut or handed over now."""
-        if self.streams or any(len(holder.locks) > OCCUPYING for holder in self.holders.values()):
+        if self.streams or self.pending.with_spans:
+            return True
+        if any(len(holder.locks) > OCCUPYING for holder in self.holders.values()):
             return True
         return any(len(commit.keys) > OCCUPYING or bool(commit.files) for commit in self.pending.commits.values())
 

@@ -60,9 +60,11 @@ class LocalLeader:
         holder.step = step
         return self.leader.take(holder, key, strength, version)
 
-    def vacant_since(self, keys: Sequence[bytes]) -> int | None:
+    def vacant_since(self, txn: TxnId, keys: Sequence[bytes]) -> int | None:
         """The timestamp since which none of the keys has a row; None if one may have a row or a holder."""
         leader = self.leader
+        if leader.spans and any(leader.meets_spans(txn, key, LockStrength.UPDATE) for key in keys):
+            return None
         try:
             deleted = leader.deletions(keys) if leader.lease.held() and leader.locks.are_free(keys) else None
         except DamageError:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from shardforge.ids import INFINITY, TxnId
+from shardforge.shard.leader.key_spans import KeySpans
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.locks import CONFLICTS, LockStrength
 from shardforge.shard.leader.messages import (
@@ -16,11 +17,13 @@ from shardforge.shard.leader.messages import (
     LockFree,
     LockNext,
     LockRow,
+    LockSpans,
     LockWaitPolicy,
     NextLocked,
     Unlock,
 )
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
+from shardforge.shard.leader.span_locks import SpansChangedError, hold_spans, spans_in_way
 from shardforge.shard.reader import LargeRowError
 from shardforge.storage.newest_cache import ABSENT, Entry
 
@@ -95,17 +98,35 @@ async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Grante
         found = await _instead_of_waiting(leader, call)
         if found is not None:
             return Granted(leader.lock_epoch, [(False, found)])
-        _check_step(leader, holder, call)
-        if not leader.take(holder, key, strength, 0):
-            holder.locks[key] = holder.locks.get(key) or 0  # a grant may come in the moment in which the holder ends
-            waits = leader.leaders.waits
-            await waits.wait(leader.locks, key, call.txn, strength, call.timeout_ms, began_us=call.began_us)
+        await _wait_for_row(leader, holder, call)
     newest = await version_of(leader, key, INFINITY)
     while not leader.over and not leader.lease.held():
         await leader.leaders.host.heard()
     _check_step(leader, holder, call)
     holder.locks[key] = newest[0]
     return Granted(leader.lock_epoch, [(True, newest)])
+
+
+async def _wait_for_row(leader: Leader, holder: Holder, call: LockRow) -> None:
+    """Return with the lock, after the transactions whose spans are in the way, and after the row's queue."""
+    key, txn, waits, now = call.key, call.txn, leader.leaders.waits, leader.leaders.client.now
+    began = now()
+    while True:
+        _check_step(leader, holder, call)
+        spans = spans_in_way(leader, txn, key, call.strength)
+        if spans is None and leader.locks.acquire(key, txn, call.strength):
+            holder.locks[key] = 0
+            return
+        left_ms = max(1, call.timeout_ms - int((now() - began) * 1000)) if call.timeout_ms else 0
+        awaited, strength = (key, call.strength) if spans is None else (spans.key, LockStrength.KEY_SHARE)
+        # A grant may come in the moment in which the holder ends.
+        holder.locks[awaited] = holder.locks.get(awaited) or 0
+        try:
+            await waits.wait(leader.locks, awaited, txn, strength, left_ms, began_us=call.began_us)
+        except SpansChangedError:
+            continue
+        if spans is None:
+            return
 
 
 def _committing_holders(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength) -> list[Holder]:
@@ -152,10 +173,22 @@ async def _instead_of_waiting(leader: Leader, call: LockRow) -> Entry | None:
     elif (
         call.wait is LockWaitPolicy.UNLESS_STAYING
         and LockStrength.UPDATE not in dict(leader.locks.holders(call.key)).values()
+        and not leader.meets_spans(call.txn, call.key, LockStrength.KEY_SHARE)
     ):
         newest = await version_of(leader, call.key, INFINITY)
         return None if newest[1] is None else newest
     return None
+
+
+def lock_spans(leader: Leader, call: LockSpans) -> Done:
+    """Let spans stand for a transaction's row locks, and for the keys that it has streamed. It waits for nobody."""
+    holder = _at_step(leader, call.txn, call.step)
+    hold_spans(leader, holder, call.locks)
+    # A late copy must not forget what COMMIT has prewritten.
+    if call.written and holder.streamed is not None and not holder.busy and call.txn not in leader.pending.commits:
+        holder.written = KeySpans(call.written)
+        holder.streamed.clear()
+    return DONE
 
 
 def unlock(leader: Leader, call: Unlock) -> Done:

@@ -73,6 +73,8 @@ class Draft(Later[ChangeAnswer]):
             if CONFLICTS[held][strength] and (batch is None or holder != batch.txn):
                 self.blocker = holder
                 raise DeclinedError
+        if self._leader.meets_spans(self.txn, key, strength):
+            raise DeclinedError
         version, value = self._newest(key)
         self.locks.append((key, strength, version))
         return value
@@ -125,7 +127,7 @@ class Batch(Writer):
         leader, keys = self.leader, list(self.values)
         if leader.lone.gathering is self:
             leader.lone.gathering = None
-        streamed = any(one.streamed is not None and one.streamed.has_any(keys) for one in leader.streams.values())
+        streamed = leader.meets_stream(self.txn, keys)
         if leader.over or streamed or not leader.pending.add(PendingCommit(self.txn, leader.oracle.last, keys)):
             self._end()
             return 0

@@ -16,6 +16,7 @@ from shardforge.ids import INFINITY, Bounds, NodeId, ShardId, Timestamp, TxnId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.command import Command, KeyValue
 from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.leader.key_spans import SpanLock
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.ledger import Roster
 from shardforge.shard.oracle.horizon import Horizon
@@ -145,9 +146,11 @@ class IntentsIn(TxnCall["Intents"], frozen=True, tag=3):
 
 
 class IntentsOn(TxnCall["Intents"], frozen=True, tag=22):
-    """Asks for what it has streamed to keys. The answer has the first ones, and no bounds."""
+    """Asks for what it has streamed to keys. The answer has the first ones, and its `end` is the last of these."""
 
     keys: Sequence[bytes]
+    lock_epoch: Timestamp | None = None
+    """With it, a key need not have an intent. It is new in version 0.4."""
 
 
 class Intents(Answer, frozen=True, tag=105):
@@ -326,6 +329,14 @@ class NextLocked(Answer, frozen=True, tag=114):
     keys: Sequence[bytes]
     """The value's key, if that lies in the shard."""
     granted: Granted
+
+
+class LockSpans(TxnCall[Done], frozen=True, tag=25):
+    """Names all of a transaction's locks on spans, and where all its intents lie. It is new in version 0.4."""
+
+    step: int
+    locks: Sequence[SpanLock]
+    written: Sequence[Bounds]
 
 
 class Unlock(TxnCall[Done], frozen=True, tag=10):

@@ -11,6 +11,8 @@ A `PendingCommit` stands for all keys that one transaction is committing in this
 Readers wait while the key is PREWRITTEN, PREPARED or ENDING. Once it is COMMITTED they get the new value, and the next
 writer may lock and prewrite the key.
 
+A very large commit does not list its keys. It has *spans*, in which its intents in the engine tell its keys.
+
 Invariant: a key has one open pending commit at most (row locks exclude writers; rule R1), so a reader that finds none
 may trust the engine alone, and pays one dictionary look-up to know it (rule R2).
 PURE: whoever waits gives a callback.
@@ -24,6 +26,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
+from shardforge.shard.leader.key_spans import KeySpans
 
 _NOTHING_BELOW: dict[bytes, PendingCommit] = {}
 
@@ -56,6 +59,7 @@ class PendingCommit:
         "phase",
         "places",
         "resolve_first",
+        "spans",
         "timestamp",
         "txn",
         "values",
@@ -84,6 +88,8 @@ class PendingCommit:
         """Orders the resolution of some keys before anything that is proposed from now on, while it is under way."""
         self.places: Collection[bytes] = ()
         """The prefixes of its keys, where the keys are too many to sort."""
+        self.spans: KeySpans | None = None
+        """Where its unresolved intents lie, if `intents` does not list them."""
         self._sorted = ordered
         self._waiters: list[Callable[[], None]] = []
 
@@ -121,6 +127,8 @@ class PendingCommit:
 
     def touches(self, start: bytes, end: bytes) -> bool:
         """Whether one of the keys is in [start, end), or might be."""
+        if self.spans is not None and self.spans.first_in(start, end) is not None:
+            return True
         if self.places:
             return any(place < end and start[: len(place)] <= place for place in self.places)
         keys = self.sorted_keys()
@@ -133,7 +141,12 @@ class PendingCommit:
         return keys[bisect_left(keys, start) : bisect_left(keys, end)]
 
     def narrowed(self, start: bytes, end: bytes, count: int, *, reverse: bool) -> tuple[bytes, bytes]:
-        """The first part of [start, end), or the last, that has at most so many of the keys."""
+        """The first part of [start, end), or the last, that has at most so many of the listed keys."""
+        edge = None if self.spans is None else self.spans.first_in(start, end)
+        if edge is not None and edge > start:  # a scan must not step over the intents that are gone
+            return (edge, end) if reverse else (start, edge)
+        if self.places:
+            return start, end
         keys = self.sorted_keys()
         first, behind = bisect_left(keys, start), bisect_left(keys, end)
         if behind - first <= count:
@@ -167,12 +180,28 @@ class PendingCommit:
 class Pending:
     """The pending commits of one shard's leader, by key."""
 
-    __slots__ = ("by_key", "commits")
+    __slots__ = ("_writer_of", "by_key", "commits", "with_spans")
 
-    def __init__(self) -> None:
+    def __init__(self, writer_of: Callable[[bytes], TxnId | None]) -> None:
+        """`writer_of` tells whose intent a key has. Its DamageError passes through every question for a key."""
+        self._writer_of = writer_of
+        self.with_spans: list[PendingCommit] = []
         self.by_key: KeyTable[PendingCommit] = KeyTable()
         """The newest pending commit of each key; older, committed ones hang below it."""
         self.commits: dict[TxnId, PendingCommit] = {}
+
+    def on(self, key: bytes) -> PendingCommit | None:
+        """The newest pending commit of a key."""
+        commit = self.by_key.get(key)
+        if commit is None:
+            for one in self.with_spans:
+                if one.spans is not None and one.spans.covers(key) and self._writer_of(key) == one.txn:
+                    return one
+        return commit
+
+    def has_any(self, keys: Collection[bytes]) -> bool:
+        """Whether one of the keys has a pending commit."""
+        return any(self.on(key) is not None for key in keys) if self.with_spans else self.by_key.has_any(keys)
 
     def add(self, commit: PendingCommit) -> bool:
         """Set the pending commit on all of its keys, or on none of them if one's outcome is still open.
@@ -193,6 +222,8 @@ class Pending:
         """
         assert commit.txn not in self.commits, "one pending commit a transaction and shard"
         self.commits[commit.txn] = commit
+        if commit.spans is not None:
+            self.with_spans.append(commit)
 
     def extend(self, commit: PendingCommit, keys: Collection[bytes]) -> bool:
         """Set the pending commit on these keys of its own, or on none of them: false where `add` would be.
@@ -201,9 +232,12 @@ class Pending:
         """
         if self.commits.get(commit.txn) is not commit:
             return False
-        by_key = self.by_key
-        if by_key.has_any(keys):
-            below = {key: by_key[key] for key in keys if key in by_key}
+        if self.has_any(keys):
+            below: dict[bytes, PendingCommit] = {}
+            for key in keys:
+                older = self.on(key)
+                if older is not None and older is not commit:
+                    below[key] = older
             others = {other.txn: other for other in below.values()}
             if not all(other.committed for other in others.values()):
                 return False
@@ -214,7 +248,7 @@ class Pending:
                 commit.below.update(below)
             else:
                 commit.below = below
-        by_key.set_all(keys, commit)
+        self.by_key.set_all(keys, commit)
         return True
 
     def widen(self, commit: PendingCommit, keys: list[bytes]) -> None:
@@ -233,6 +267,8 @@ class Pending:
         """The end of a pending commit that is off all of its keys."""
         if self.commits.get(commit.txn) is commit:
             del self.commits[commit.txn]
+            if commit.spans is not None:
+                self.with_spans.remove(commit)
             commit.settle()
 
     def release(self, commit: PendingCommit, keys: Collection[bytes]) -> None:
@@ -268,12 +304,13 @@ class Pending:
         commits = list(self.commits.values())
         self.commits.clear()
         self.by_key.clear()
+        self.with_spans.clear()
         for commit in commits:
             commit.settle()
 
     def visible(self, key: bytes, timestamp: Timestamp) -> PendingCommit | None:
         """The newest pending commit that a reader of `key` at `timestamp` must heed (rule R2)."""
-        commit = self.by_key.get(key)
+        commit = self.on(key)
         while commit is not None and not commit.hides_from(timestamp):
             commit = commit.below.get(key)
         return commit

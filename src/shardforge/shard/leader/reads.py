@@ -138,7 +138,7 @@ def read_keys(leader: Leader, call: ReadKeys) -> Found | Coroutine[Any, Any, Fou
     """Read a few keys in place. Many keys, a large row or a pending commit need a task."""
     _admit(leader, call.timestamp)
     found: list[Entry] = []
-    if len(call.keys) > ROWS or leader.pending.by_key.has_any(call.keys):
+    if len(call.keys) > ROWS or leader.pending.has_any(call.keys):
         return _read_keys_slowly(leader, call)
     try:
         for key in call.keys:
@@ -154,7 +154,7 @@ async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Found:
     size = 0
     for key in call.keys:
         leader.count(key)
-        entry = None if key in leader.pending.by_key else _small_version(leader, key, call.timestamp)
+        entry = None if leader.pending.on(key) else _small_version(leader, key, call.timestamp)
         found.append(entry or await version_of(leader, key, call.timestamp))
         size += len(found[-1][1] or b"")
         if size > ANSWER_BYTES:
@@ -330,8 +330,8 @@ async def _settled_part(
             break
         await leader.wait_for(still_open[0])
     for commit in commits:
-        if not commit.places:
-            low, high = commit.narrowed(low, high, INTENTS_MAX, reverse=reverse)
+        low, high = commit.narrowed(low, high, INTENTS_MAX, reverse=reverse)
+    commits = [commit for commit in commits if commit.touches(low, high)]
     intents: dict[TxnId, Values] = {commit.txn: {} for commit in commits if commit.values is None}
     if intents:
         low, high = _add_intents(leader, low, high, intents, reverse)
@@ -369,22 +369,27 @@ async def intents_in(leader: Leader, call: IntentsIn) -> Intents:
 
 async def intents_on(leader: Leader, call: IntentsOn) -> Intents:
     """Read a transaction's own intents by their keys. Raises 40001 where they were taken back."""
-    return Intents(b"", b"", await run_preemptible(_own_intents, leader, call))
+    found: Intents = await run_preemptible(_own_intents, leader, call)
+    leader.check()
+    if call.lock_epoch is not None and not leader.stands(call.txn, call.lock_epoch):
+        raise lost_locks()
+    return found
 
 
-def _own_intents(leader: Leader, call: IntentsOn) -> Values:
+def _own_intents(leader: Leader, call: IntentsOn) -> Intents:
     found: Values = {}
     size = 0
     for key in each(call.keys):
         leader.check()
         intent = intent_at(leader.engine, key)
-        if intent is None or intent.txn != call.txn:
+        if intent is not None and intent.txn == call.txn:
+            found[key] = intent.value
+            size += len(intent.value or b"")
+        elif call.lock_epoch is None:
             raise lost_locks()
-        found[key] = intent.value
-        size += len(intent.value or b"")
         if size > ANSWER_BYTES:
-            break
-    return found
+            return Intents(b"", key, found)
+    return Intents(b"", call.keys[-1], found)
 
 
 # ---- versions by their time ----------------------------------------------------------------------
@@ -411,7 +416,7 @@ async def read_changes(leader: Leader, call: ReadChanges) -> Changed:
     for timestamp, key in call.commits:
         leader.check()
         # Not through the row cache: a long backlog would push out the rows that are in use.
-        both = None if key in leader.pending.by_key else mvcc.change_at(leader.engine, key, timestamp)
+        both = None if leader.pending.on(key) else mvcc.change_at(leader.engine, key, timestamp)
         if both is None:
             _, after = await version_of(leader, key, timestamp)
             _, before = await version_of(leader, key, Timestamp(timestamp - 1))

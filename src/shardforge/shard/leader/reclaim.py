@@ -22,11 +22,13 @@ from shardforge.rpc.retry import Backoff, retry
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible, yield_now
 from shardforge.shard.command import Miss, Outcome
 from shardforge.shard.leader.bulk_loads import back_to_streaming
+from shardforge.shard.leader.key_spans import SpanLock
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.messages import Location, MovedError
 from shardforge.shard.leader.recovery import recover_pending, recover_receipts
+from shardforge.shard.leader.span_locks import hold_spans
 from shardforge.storage.damage import DamageError
 
 ANSWER_SECONDS: Final = 1.0
@@ -46,6 +48,7 @@ class ReclaimedLock(msgspec.Struct, frozen=True, array_like=True):
     """Whether it has not begun to commit, so that its intents need no pending commits."""
     locks: Sequence[tuple[bytes, LockStrength, int]]
     """The key, the strength and the version of each."""
+    spans: Sequence[SpanLock] = ()
 
 
 LOCK_RECLAIM: Final = Method(
@@ -103,6 +106,7 @@ async def _take_office(leader: Leader, *, first: bool) -> None:
     while not leader.lease.held():  # so the next leader allocates a later one
         await leader.leaders.host.heard()
     leader.tenure, replica.prepared = tenure, leader.prepared
+    leader.unqueued_until = tenure  # its first sweep has to leave what is still retained
 
 
 @contextmanager
@@ -140,6 +144,7 @@ async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
         # Two may claim one row: a transaction that has committed, and does not know it yet, and its successor.
         leader.locks.impose(key, claim.txn, strength)
         holder.locks[key] = version
+    hold_spans(leader, holder, claim.spans)
     commit = leader.pending.commits.get(claim.txn)
     if claim.streaming and commit is not None:
         await back_to_streaming(leader, holder, commit)

@@ -11,6 +11,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct
 from shardforge.scheduler.yielding import each, yield_now
 from shardforge.shard.command import Intent, decode_intent, file_name
+from shardforge.shard.leader.key_spans import KeySpans
 from shardforge.shard.leader.pending import Pending, PendingCommit
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.reader import ShardReader
@@ -22,16 +23,18 @@ from shardforge.storage.past_damage import read_past
 from shardforge.storage.sst.writer import read_pairs
 
 INTENTS_A_TURN = 2_000
+LISTED_MAX = 5_000
+"""Of more intents of a transaction only the spans are kept. One that does not stream has fewer (`txn.commit.LARGE`)."""
 
 log = logging.getLogger("shardforge.store")
 
 
-def _intents(shard: ShardReader) -> Iterator[tuple[bytes, Intent]]:
-    """The intents of a shard; of a damaged one that no other node has, those that can be read."""
-    span, members = shard.descriptor.span, shard.replica.members
-    at = span.start
+def readable_intents(shard: ShardReader, at: bytes, end: bytes) -> Iterator[tuple[bytes, Intent]]:
+    """The intents of a span; of a damaged shard that no other node has, those that can be read."""
+    members, end = shard.replica.members, min(end, shard.descriptor.span.end)
+    at = max(at, shard.descriptor.span.start)
     try:
-        for key, intent in shard.intents(at, span.end):
+        for key, intent in shard.intents(at, end):
             yield key, intent
             at = key + b"\x00"
     except DamageError as error:
@@ -41,8 +44,8 @@ def _intents(shard: ShardReader) -> Iterator[tuple[bytes, Intent]]:
     else:
         return
     engine = shard.replica.engine
-    while at < span.end:
-        pairs, _, at = read_past(lambda start: mvcc.intents(engine, start, span.end), at, span.end, INTENTS_A_TURN)
+    while at < end:
+        pairs, _, at = read_past(lambda start: mvcc.intents(engine, start, end), at, end, INTENTS_A_TURN)
         for key, data in pairs:
             yield key, decode_intent(data)
 
@@ -78,23 +81,34 @@ async def recover_pending(shard: ShardReader, blocking: Blocking) -> None:
     shard.pending.clear()
     by_txn: dict[int, PendingCommit] = {}
     in_files: dict[int, list[bytes]] = {}
-    for seen, (key, intent) in enumerate(_intents(shard), 1):
+    for seen, (key, intent) in enumerate(readable_intents(shard, *shard.descriptor.span.bounds), 1):
         commit = by_txn.get(intent.txn)
         if commit is None:
             commit = by_txn[intent.txn] = PendingCommit(intent.txn, intent.floor, [])
             commit.prepare(intent.anchor)
         assert isinstance(commit.keys, list)
         commit.keys.append(key)
+        if len(commit.keys) > LISTED_MAX:
+            _keep_only_spans(commit)
         if intent.pieces:
             commit.files = (*commit.files, key)
             in_files.setdefault(intent.txn, []).extend(await _keys_of_file(shard, blocking, key, intent))
         commit.timestamp = max(commit.timestamp, intent.timestamp)
         if seen % INTENTS_A_TURN == 0:
             await yield_now()
+    for commit in by_txn.values():
+        if commit.spans is not None:
+            _keep_only_spans(commit)
     for txn, keys in in_files.items():
         by_txn[txn].keys = _with_files(by_txn[txn].keys, keys)
     for commit in by_txn.values():
         await add_in_steps(shard.pending, commit)
+
+
+def _keep_only_spans(commit: PendingCommit) -> None:
+    commit.spans = commit.spans or KeySpans()
+    commit.spans.add(commit.keys)
+    commit.keys = commit.intents = []
 
 
 def _with_files(intents: Sequence[bytes], in_files: Sequence[bytes]) -> list[bytes]:

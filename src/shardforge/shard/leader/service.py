@@ -106,6 +106,7 @@ class Leaders:
             messages.LockRow.answered_by(locking.lock_row),
             messages.LockFree.answered_by(locking.lock_free),
             messages.LockNext.answered_by(locking.lock_next),
+            messages.LockSpans.answered_by(locking.lock_spans),
             messages.Unlock.answered_by(locking.unlock),
             messages.OnePhaseCommit.answered_by(commits.decide),
             messages.Prewrite.answered_by(commits.prewrite),

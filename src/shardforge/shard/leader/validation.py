@@ -78,7 +78,7 @@ def try_check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) 
 
 
 def _key_changed(leader: Leader, txn: TxnId, key: bytes, since: Timestamp, until: Timestamp) -> bool:
-    commit = leader.pending.by_key.get(key)
+    commit = leader.pending.on(key)
     while commit is not None:
         if commit.txn != txn and _may_fall_in(commit, since, until):
             return True

@@ -107,7 +107,8 @@ class Watch:
             [call.timestamp, *(Timestamp(one.timestamp - 1) if one.timestamp else one.floor for one in commits)]
         )
         pending = None
-        if sum(len(one.keys) for one in commits) <= (call.pending_max or 0):
+        listed = all(one.spans is None for one in commits)
+        if listed and sum(len(one.keys) for one in commits) <= (call.pending_max or 0):
             pending = [key for one in commits for key in one.keys if self._is_mine(key)]
         return Pulled(self.number, self.floor, self.hints[:PAGE_HINTS], len(self.hints) > PAGE_HINTS, closed, pending)
 

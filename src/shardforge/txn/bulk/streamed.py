@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Final
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import each, parts
+from shardforge.scheduler.yielding import each, parts, takes_long
 from shardforge.shard.client import Shard, ShardClient, ask_all
 from shardforge.shard.command import KeyValue
 from shardforge.shard.descriptor import META_START
+from shardforge.shard.leader.key_spans import KeySpans
 from shardforge.shard.leader.messages import NO_LOCKS, Intents, IntentsIn, IntentsOn, MovedError, Stream
 from shardforge.shard.weights import chunks
 from shardforge.txn.bulk.loaded import UNREAD, Source
@@ -34,6 +35,7 @@ WRITES_A_CALL: Final = 1_000
 """Applying so many takes a few milliseconds."""
 CALLS_UNDER_WAY: Final = 2
 """More commands of one transaction than that do not stand before others' in a shard's log."""
+UNWRITTEN_MAX: Final = 20_000
 
 
 class Streamed:
@@ -44,6 +46,10 @@ class Streamed:
         """Where the transaction's record will be."""
         self.keys: KeyTable[bool] = KeyTable()
         """Whether the row is there after the transaction; false: deleted."""
+        self.spans = KeySpans()
+        """Where the intents lie that `keys` has forgotten. Only the leaders know which keys there have one."""
+        self._unwritten: set[bytes] = set()
+        """Some keys of the spans that were found without one."""
         self.loaded: KeyTable[None] = KeyTable()
         """The keys of rows that come in files, made when it commits (`loaded`)."""
         self.source: Source | None = None
@@ -54,9 +60,15 @@ class Streamed:
         """The shards that have some of either, as in `RowLocks`."""
         self._client = client
 
-    def wrote(self, key: bytes) -> bool:
-        """Whether the key is written by what is not in memory any more."""
-        return key in self.keys or key in self.loaded
+    def may_have(self, key: bytes) -> bool:
+        """Whether the key may be written by what is not in memory any more. `values` knows for sure."""
+        return key in self.keys or key in self.loaded or (key not in self._unwritten and self.spans.covers(key))
+
+    def forget_keys(self) -> None:
+        """Let spans stand for the keys of the intents. It yields."""
+        self.spans.add(self.keys)
+        self.keys.clear()
+        self._unwritten.clear()
 
     async def add(self, transaction: Transaction, writes: Sequence[KeyValue]) -> None:
         """Make the writes intents. It yields. Raises 57P03, 53100, 40001."""
@@ -95,15 +107,30 @@ class Streamed:
         found: Intents = await shard.ask(IntentsIn(transaction.id, lock_epoch, start, end, reverse))
         return found
 
-    async def values(self, transaction: Transaction, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The values that were written to keys. Raises 40001 where a leader has taken them back."""
-        found: dict[bytes, bytes | None] = {key: UNREAD for key in keys if key in self.loaded}
-        while left := [key for key in keys if key not in found and self.keys[key]]:
+    async def values(self, transaction: Transaction, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        """The values of those keys that it has written. Raises 40001 where a leader has taken them back."""
+        found: dict[bytes, bytes | None] = {}
+        left: list[bytes] = []
+        if len(self._unwritten) > UNWRITTEN_MAX:
+            self._unwritten.clear()
+        for key in each(keys):
+            if key in self.loaded or self.keys.get(key) is False:
+                found[key] = UNREAD if key in self.loaded else None
+            elif self.may_have(key):
+                left.append(key)
+        while left:
+            takes_long()
             shard = self._client.router.shard_of(left[0])
-            some = [key for key in left if key in shard.descriptor.span]
+            span = shard.descriptor.span
+            some = [key for key in left if key in span]
+            lock_epoch = transaction.row_locks.lock_epoch_in(span) if self.spans.bounds else None
             with suppress(MovedError):
-                found.update((await shard.ask(IntentsOn(transaction.id, some))).values)
-        return [found.get(key) for key in keys]
+                answer = await shard.ask(IntentsOn(transaction.id, some, lock_epoch))
+                found.update(answer.values)
+                looked = set(answer.values if lock_epoch is None else some[: some.index(answer.end) + 1])
+                self._unwritten |= looked - answer.values.keys()
+                left = [key for key in left if key not in looked]
+        return found
 
 
 async def load(coordinator: Coordinator, transaction: Transaction, keys: Sequence[bytes], source: Source) -> None:
@@ -138,8 +165,7 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
         # Statements under way go on seeing what they saw: the intent that is about to be replaced, or none.
         for part in parts(writes):
             keys = [key for key, _ in part if key in hidden and hidden[key][0] is None]
-            earlier = [key for key in keys if streamed.wrote(key)]
-            values = dict(zip(earlier, await streamed.values(transaction, earlier), strict=True))
+            values = await streamed.values(transaction, keys)
             for key in keys:
                 hidden[key] = key in values, values.get(key)
     new: list[bytes] = Pile()

@@ -122,8 +122,9 @@ async def test_steps_pass_partitions_and_row_filters_as_other_changes_do():
         assert await made.told() == ["I 1 a, U [1] 2 a, D [2], I 4 a, D [4], I 14 a, D [14]"]
 
 
-async def test_a_streamed_transaction_and_a_copy_have_their_steps():
-    config = replace(MEMORY, sql=replace(MEMORY.sql, transaction_stream_size=1))
+@pytest.mark.parametrize("locks_max", [0, 1])
+async def test_a_streamed_transaction_and_a_copy_have_their_steps(locks_max):
+    config = replace(MEMORY, sql=replace(MEMORY.sql, transaction_stream_size=1, transaction_row_locks=locks_max))
     async with source(published="FOR TABLE t WITH (publish = 'insert')", config=config) as made:
         await made.run("BEGIN; INSERT INTO t SELECT g, g FROM generate_series(1, 300) g; DELETE FROM t")
         await made.client.copy_records_to_table("t", records=[(n, f"again {n}", 0) for n in range(1, 301)])

@@ -51,7 +51,7 @@ class Choices:
 
     def release_unwanted(self, transaction: Transaction) -> None:
         """The last run is over."""
-        if self._again and transaction.streamed is None:
+        if self._again and transaction.streamed is None and transaction.row_locks.spans is None:
             for key, before in each(self._before.items()):
                 if key not in self._wanted and key not in transaction.writes.values:
                     set_back(transaction, key, before)

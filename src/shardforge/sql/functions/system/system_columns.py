@@ -42,7 +42,7 @@ def current_transaction_if_assigned(context: EvalContext) -> int | None:
     """The transaction's number if it has written, locked a row or been asked for its number; else NULL."""
     session = context.session
     transaction = session.open_transaction
-    wrote = transaction is not None and (transaction.has_written or len(transaction.locks) > 0)
+    wrote = transaction is not None and (transaction.has_written or transaction.row_locks.holds_any)
     return current_transaction(context) if wrote or session.numbered_us == context.transaction_us else None
 
 

@@ -95,6 +95,7 @@ class EncodedRows:
         if self._numbered and wanted:
             numbers[ROWID_COLUMN] = [(await self._row_numbers.rowid_block(self._storage, wanted), 1, wanted)]
         keep = self.kept or (self._unread and self._begun and not final)  # a small rest is written as it is
+        keep = keep and self._into.may_load
         encoded: Encoded = await self._work.call("encode", data, final, numbers, keep, kind=Encoded)
         await self._written()
         self._begun = True

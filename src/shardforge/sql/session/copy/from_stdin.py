@@ -108,6 +108,11 @@ class CopyIn:
             self._held_bytes += len(piece)
             await self._take(self._stream.feed(piece))
 
+    @property
+    def may_load(self) -> bool:
+        """Whether a worker may keep more rows for the commit."""
+        return self._context.transaction is not None and self._context.transaction.may_load
+
     def go_on(self, lines: int, rows: int) -> None:
         """Continue after `lines` lines and `rows` rows that a worker has stored."""
         self._line, self._count = lines, rows

@@ -1,0 +1,95 @@
+"""Resolves intents whose keys are too many to remember. Each step finds the next ones in the engine.
+
+The keys of a step join the pending commit until their entry is applied, as those of a small commit do. So no reader
+depends on the moment in which an intent leaves the engine. Listeners hear of each key with its step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from functools import partial
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import TxnId
+from shardforge.scheduler.waiting import settle
+from shardforge.scheduler.yielding import run_preemptible, yield_now
+from shardforge.shard.command import Outcome, Resolve
+from shardforge.shard.leader import resolution
+from shardforge.shard.leader.key_spans import KeySpans
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.recovery import readable_intents
+from shardforge.shard.leader.verdicts import Verdict, timestamp_of
+
+
+class SpanResolution:
+    """One transaction's way out of one shard, from `begin` on. Its spans shrink as it goes."""
+
+    def __init__(self, leader: Leader, txn: TxnId, verdict: Verdict, spans: KeySpans) -> None:
+        self._leader = leader
+        self._txn = txn
+        self._timestamp = timestamp_of(verdict)
+        self._spans = spans
+        self._commit = leader.pending.commits.get(txn)
+        self._under_way: dict[asyncio.Future[None], list[bytes]] = {}
+        self._ordered: set[bytes] = set()
+        """The keys that are ordered, and whose intents the present step may still have seen."""
+
+    def begin(self) -> None:
+        """Go on in a task of the tenure."""
+        if self._commit is not None:
+            self._commit.resolve_first = self._order
+        _ = self._leader.tasks.spawn(self._run())
+
+    async def _run(self) -> None:
+        leader = self._leader
+        try:
+            while self._spans.bounds:
+                await self._step()
+        except DatabaseError:
+            leader.leaders.renew(leader)  # the next tenure finds what is left
+            raise
+        if self._commit is not None:
+            leader.pending.close(self._commit)
+        leader.unqueued_until = max(leader.unqueued_until, self._timestamp)
+
+    async def _step(self) -> None:
+        self._ordered = {key for keys in self._under_way.values() for key in keys}
+        keys, reached = await run_preemptible(self._first_keys, *self._spans.bounds[0])
+        self._order(keys)
+        await (asyncio.wait(list(self._under_way)) if self._under_way else yield_now())
+        self._leader.check()
+        self._spans.drop_below(reached)
+
+    def _first_keys(self, start: bytes, end: bytes) -> tuple[list[bytes], bytes]:
+        """The keys of its first intents in a span, and the bound up to which these are all. It yields."""
+        keys: list[bytes] = []
+        size = 0
+        for seen, (key, intent) in enumerate(readable_intents(self._leader, start, end), 1):
+            if intent.txn == self._txn:
+                keys.append(key)
+            size += len(intent.value or b"")
+            if seen >= resolution.KEYS_A_STEP or size >= resolution.BYTES_A_STEP:
+                return keys, key + b"\x00"
+        return keys, end
+
+    def _order(self, wanted: Collection[bytes]) -> None:
+        """Order keys with its intents, if they are not yet, before anything that is proposed from now on."""
+        leader, missing = self._leader, [key for key in wanted if key not in self._ordered]
+        self._ordered.update(missing)
+        if missing and self._commit is not None and self._commit.committed:
+            leader.pending.by_key.set_all(missing, self._commit)
+            for listener in leader.listeners:
+                listener.note(missing, self._timestamp)
+        for start in range(0, len(missing), resolution.KEYS_A_STEP):
+            applied: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            keys = self._under_way[applied] = missing[start : start + resolution.KEYS_A_STEP]
+            leader.propose(Resolve(self._txn, self._timestamp, keys), partial(self._applied, applied))
+
+    def _applied(self, applied: asyncio.Future[None], outcome: Outcome) -> None:
+        keys = self._under_way.pop(applied)
+        if outcome is not Outcome.APPLIED:
+            self._leader.leaders.renew(self._leader)
+        elif self._commit is not None:
+            self._leader.pending.release(self._commit, keys)
+        settle(applied, None)

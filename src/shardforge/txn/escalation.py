@@ -1,0 +1,78 @@
+"""Lock escalation: the row locks of a very large transaction become locks on spans, and their keys are forgotten.
+
+    the spans grow here -> LockSpans to each leader -> the row locks are given back
+
+Spans hold a streamed key by its intent, so they keep nobody from the keys between. Rows that are locked and not written
+have no such sign. Their spans hold all rows between them too, so they are made only where such locks are many.
+Invariant: a row lock is given back only when a span holds its row, both at the leader and in the answers to reclaims.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import each, takes_long
+from shardforge.shard.client import ask_all
+from shardforge.shard.descriptor import META_START
+from shardforge.shard.leader.key_spans import KeySpans
+from shardforge.shard.leader.local import LOCKS_A_TURN
+from shardforge.shard.leader.messages import LockSpans
+from shardforge.txn.conditional_locks import set_back
+from shardforge.txn.row_locks import SpanKind
+
+if TYPE_CHECKING:
+    from shardforge.txn.transaction import Transaction
+
+
+async def escalate(transaction: Transaction, locks_max: int) -> None:
+    """Forget as many keys as possible. It yields. Raises 57P03 and 40001: the transaction is to be rolled back then."""
+    takes_long()
+    locks, streamed, reads = transaction.row_locks, transaction.streamed, transaction.reads
+    chosen = _chosen(transaction, locks_max)
+    spans = locks.spans = locks.spans or {}
+    for kind, keys in chosen.items():
+        spans.setdefault(kind, KeySpans()).add(keys)
+    if streamed is not None:
+        streamed.forget_keys()
+    await _tell_leaders(transaction)
+    for keys in chosen.values():
+        for start in range(0, len(keys), LOCKS_A_TURN):
+            for key in each(keys[start : start + LOCKS_A_TURN]):
+                set_back(transaction, key, None)
+            await locks.returned()
+    if reads is not None and len(reads.keys) > locks_max // 2:
+        reads.forget_keys()
+    locks.unescalated = len(locks.held)
+    transaction.writes.keep_only(max(len(locks.held), 0 if streamed is None else len(streamed.loaded)))
+
+
+def _chosen(transaction: Transaction, locks_max: int) -> dict[SpanKind, list[bytes]]:
+    """The locked keys that each kind of span is to hold. None can hold a key that has neither a row nor an intent."""
+    streamed, unstreamed = transaction.streamed, transaction.writes.values
+    found: dict[SpanKind, list[bytes]] = {}
+    for some in transaction.locks.parts():
+        for key, held in each(some.items()):
+            written = streamed is not None and key in streamed.keys
+            if written or (held.version and key < META_START and key not in unstreamed):
+                kind = held.strength, written
+                if kind not in found:
+                    found[kind] = Pile()
+                found[kind].append(key)
+    are_many = sum(len(keys) for (_, written), keys in found.items() if not written) > locks_max // 2
+    return {(strength, written): keys for (strength, written), keys in found.items() if written or are_many}
+
+
+async def _tell_leaders(transaction: Transaction) -> None:
+    locks, streamed = transaction.row_locks, transaction.streamed
+    written = KeySpans() if streamed is None else streamed.spans
+    locks.abandoned = True  # the statement may be cancelled amid this
+    await locks.returned()
+    while True:
+        step, spans = locks.next_step(), {shard: shard.descriptor.span for shard in locks.present()}
+        calls = [
+            (shard, LockSpans(transaction.id, step, locks.spans_in(span), written.within(*span.bounds)))
+            for shard, span in each(spans.items())
+        ]
+        if None not in await ask_all(calls):
+            return
