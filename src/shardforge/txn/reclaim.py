@@ -60,4 +60,5 @@ class ReclaimedLocks:
                 for keys in map(list, transaction.locks.parts()):
                     for first in range(0, len(keys), KEYS_A_PAGE):
                         yield transaction, keys[first : first + KEYS_A_PAGE]
-                yield transaction, []  # its spans come last, so they hold what it has given back between two pages
+                if transaction.row_locks.spans is not None or not transaction.locks:
+                    yield transaction, []  # its spans come last, so they hold what it has given back between two pages
