@@ -141,10 +141,6 @@ class Target:
         """Whether an updated row no longer belongs in the partition that has it."""
         return bool(self.change.within) and not self.rules.fits(change.new or (), ctx)
 
-    def keeps_place(self, assigned: frozenset[int]) -> bool:
-        """Whether an update of these columns concerns no other key than the row's: none that moves, no foreign key."""
-        return self.only_entries(assigned) == []
-
     def only_entries(self, assigned: frozenset[int]) -> list[IndexWriter] | None:
         """The indexes that an update of these columns concerns; None if it concerns the row's key or a foreign key."""
         attnums, change = self.affected(assigned).changed, self.change

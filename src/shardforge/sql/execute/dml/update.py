@@ -12,12 +12,13 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.hashtables import distinct, key_set, table_for
+from shardforge.scheduler.hashtables import key_set, table_for
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.constraints.row_security import RowTests, tests_of
-from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
+from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
+from shardforge.sql.execute.dml.independence import deletes_independently, updates_independently
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Deleter, Updater, check_untouched
 from shardforge.sql.execute.dml.partitions import target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
@@ -29,6 +30,8 @@ from shardforge.sql.execute.fastpath.row_functions import update_function
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.rows import acts, may_wait
+from shardforge.sql.execute.spilling.row_files import KeptRows
+from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -36,6 +39,14 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 ChangePortion: TypeAlias = Callable[[Sequence[tuple[bytes, Row]], Run], Awaitable[None]]
+
+
+async def _full_batch(source: Cursor) -> list[Row]:
+    """At least `BATCH_ROWS` rows, unless the source has ended. Locking them together saves round trips."""
+    rows: list[Row] = []
+    while len(rows) < BATCH_ROWS and (batch := await source.next(ALL_ROWS)) is not None:
+        rows += batch
+    return rows
 
 
 class LockedSource:
@@ -67,7 +78,7 @@ class LockedSource:
         return scan if returning is None or returning.single is not None else None
 
     async def rows(self, run: Run, *, in_turn: bool = False) -> list[tuple[bytes, Row]]:
-        """(row key, source row). Raises: Restart when a row has changed since the snapshot.
+        """(row key, source row). Raises: Restart when a row has changed since the snapshot, and 53200.
 
         `in_turn`: the caller refuses a row that a trigger or function has changed, when it comes to it.
         """
@@ -103,48 +114,64 @@ class LockedSource:
     async def each(self, run: Run, change: ChangePortion) -> int:
         """`change` the rows, a portion at a time and each by itself; how many. All are locked before the first is.
 
-        Of many rows of one table only the keys are kept until then. Raises: Restart, before the first.
+        Many rows wait for that in a file, if memory is short. Raises: Restart, before the first.
         """
-        if self.scan is not None or self._table is None:
+        if self.scan is not None or self.met is not None:
             found = await self.rows(run)
-            for portion in portions(found):
-                await change(portion, run)
-            return len(found)
-        few: dict[bytes, Row] = {}
-        keys: list[bytes] = Pile()
-        with closing(self._source.open(run)) as source:
-            await self._lock_all(source, run, keys, few)
-        if len(keys) > BATCH_ROWS:
-            return await self._each_again(distinct(keys), self._table, run, change)
-        for portion in portions(list(few.items())):
+        else:
+            with closing(self._source.open(run)) as source:
+                first = await _full_batch(source)
+                if len(first) >= BATCH_ROWS:
+                    return await self._each_of_many(first, source, run, change)
+            found = list((await self._locked(first, run)).items()) if first else []
+        for portion in portions(found):
             await change(portion, run)
-        return len(few)
+        return len(found)
 
-    async def _each_again(
-        self, keys: Sequence[bytes], table: TableScanOperator, run: Run, change: ChangePortion
-    ) -> int:
-        """The same for rows that are locked already, and are read again."""
-        row_of = table.reader.row
-        for wanted in portions(keys):
-            held = await run.transaction.lock(wanted, self._strength, WaitPolicy.BLOCK)
-            again = [(lock.key, row_of(lock.key, lock.value)) for lock in held if lock.value is not None]
-            await change(again, run)
-        return len(keys)
+    async def _each_of_many(self, first: list[Row], source: Cursor, run: Run, change: ChangePortion) -> int:
+        count = 0
+        with Account(run) as account:
+            kept = KeptRows(account)
+            await self._lock_all(first, source, run, kept)
+            source.close()
+            for batch in kept:
+                for portion in portions(batch):
+                    found = await self._again(portion, run)
+                    await change(found, run)
+                    count += len(found)
+        return count
 
-    async def _lock_all(self, source: Cursor, run: Run, keys: list[bytes], few: dict[bytes, Row]) -> None:
-        """Lock the rows; `keys` gets the keys of all, and `few` also the rows, while they are few. Raises: Restart."""
-        while (batch := await source.next(ALL_ROWS)) is not None:
-            for rows in portions(batch):
-                there = await self._locked(rows, run)
-                keys += there
-                few.update(there)
-                if len(keys) > BATCH_ROWS:
-                    few.clear()
-                await run.changed()
+    async def _lock_all(self, batch: list[Row], source: Cursor, run: Run, kept: KeptRows) -> None:
+        """Lock the batch and the source's other rows. Raises: Restart.
+
+        `kept` gets (key, row) of each once, or only (key,) where the table has all of the row.
+        """
+        with closing(SeenKeys(run)) as seen:
+            while batch:
+                for rows in portions(batch):
+                    there = await self._locked(rows, run)
+                    keys: list[Row] = [(key,) for key in there]
+                    kept.add(seen.fresh(keys, list(there.items()) if self._table is None else keys))
+                    await run.changed()
+                batch = await _full_batch(source) if len(batch) >= BATCH_ROWS else []
+
+    async def _again(self, kept: Sequence[Row], run: Run) -> Sequence[tuple[bytes, Row]]:
+        """Rows that `_lock_all` has kept. The rest of the source has run since, and may have changed them."""
+        if written := run.written:
+            kept = [item for item in kept if item[0] not in written]
+        keys = [item[0] for item in kept]
+        self._check_untouched(keys, run)
+        if self._table is None:
+            return kept
+        row_of = self._table.reader.row
+        held = await run.transaction.lock(keys, self._strength, WaitPolicy.BLOCK)
+        return [(lock.key, row_of(lock.key, lock.value)) for lock in held if lock.value is not None]
 
     async def _locked(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
-        """Lock the rows and return those that exist. Raises: Restart."""
-        found = {row[self._key]: row for row in self._not_written(rows, run)}
+        """Lock the rows and return those that exist, the first of each key. Raises: Restart."""
+        found: dict[bytes, Row] = {}
+        for row in self._not_written(rows, run):
+            found.setdefault(row[self._key], row)
         held = await run.transaction.lock(list(found), self._strength, WaitPolicy.BLOCK)
         if any(lock.changed for lock in held):
             raise Restart
@@ -213,8 +240,10 @@ class Update(TableOperator):
         self._may_wait = may_wait(tuple(value for _, value in statement.assignments))
         self.acts = self._may_wait and acts(tuple(value for _, value in statement.assignments))
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
-        self._in_place = (
-            statement.returning is None and not self.target.fires and self.target.keeps_place(self.updater.assigned)
+        self._in_portions = (
+            statement.returning is None
+            and not self.target.fires
+            and updates_independently(node.change, self.updater.assigned)
         )
         self._returning = (
             None
@@ -243,7 +272,7 @@ class Update(TableOperator):
         in_turn = self.acts or self.updater.in_turn or bool(run.transaction.writes.hidden)
         if self.acts:
             run.transaction.writes.hide()
-        elif self._in_place and not in_turn:
+        elif self._in_portions and not in_turn:
             return await self._source.each(run, self._change_portion), []
         found = await self._source.rows(run, in_turn=in_turn)
         if not found:
@@ -256,7 +285,7 @@ class Update(TableOperator):
         return count, await self._returning.rows(Pile(new + row for new, (_, row) in pairs if new is not None), run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
-        """Rows that stay where they are: what was written need not be kept to the end."""
+        """Rows that keep their keys: what was written need not be kept to the end."""
         await self._together(found, run)
         await run.changed()
 
@@ -299,6 +328,7 @@ class Delete(TableOperator):
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
         self._places = [layout[statement.row[attnum]] for attnum in self.target.writer.attnums]
         self._returning = None if statement.returning is None else Returning(node, layout, compiler)
+        self._in_portions = self._returning is None and not self.target.fires and deletes_independently(node.change)
         self.one_row = self._by_key()
 
     def _by_key(self) -> OneRow | None:
@@ -312,7 +342,7 @@ class Delete(TableOperator):
 
     async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
         """(how many rows were deleted, the RETURNING rows)."""
-        if self._returning is None and not self.target.keys.any and not self.target.fires:
+        if self._in_portions:
             return await self._source.each(run, self._change_portion), []
         found = await self._source.rows(run)
         if not found:

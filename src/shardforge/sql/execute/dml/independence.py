@@ -1,0 +1,49 @@
+"""Whether the rows of an UPDATE or DELETE can be changed a portion at a time, with the result of all at once.
+
+They cannot where keys tie them together. A row may take the unique key that a later one gives up, and foreign keys act
+on all rows at the statement's end.
+"""
+
+from __future__ import annotations
+
+from shardforge.sql.bind.walk import references
+from shardforge.sql.execute.dml.partitions import tables_of
+from shardforge.sql.plan.table_changes import TableChange
+from shardforge.sql.plan.table_forms import space_of
+
+
+def deletes_independently(change: TableChange) -> bool:
+    """Whether no foreign key refers to the table, or to one of its partitions."""
+    return not any(part.referencing for part in tables_of(change))
+
+
+def updates_independently(change: TableChange, assigned: frozenset[int]) -> bool:
+    """Whether an update of these columns changes no key of the table, or of one of its partitions."""
+    changed = assigned.union(attnum for attnum, _ in change.generated)
+    if not changed.isdisjoint(_key_columns(change)):
+        return False
+    if (partitions := change.partitions) is None:
+        return True
+    for oid, part in partitions.changes.items():
+        own = frozenset(there for here, there in partitions.attnums[oid].items() if here in changed)
+        if not updates_independently(part, own):
+            return False
+    return changed.isdisjoint(references(partitions.key))
+
+
+def _key_columns(change: TableChange) -> set[int]:
+    """The columns of primary, shard, unique and foreign keys, and of exclusion constraints."""
+    table = change.table
+    found = set(space_of(table, table.indexes[0]).shard_key)
+    for index in table.indexes:
+        if index.primary or index.unique or index.guarded:
+            found.update(part.column_id for part in index.columns)
+            for value in (*change.index_expressions.get(index.id, ()), change.index_predicates.get(index.id)):
+                if value is not None:
+                    used = references(value)
+                    found.update(attnum for attnum, column in change.row.items() if column in used)
+    for referenced in change.references:
+        found.update(referenced.key.columns)
+    for referencing in change.referencing:
+        found.update(referencing.key.target_columns)
+    return found
