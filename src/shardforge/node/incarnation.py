@@ -59,7 +59,7 @@ def _columnar(
         return ColumnarQueries(SharedCopy(machine, catalog, store.membership, clock, config, spill), instance.telemetry)
     directory = None if spill.directory is None else spill.directory / "columns"
     copy = ColumnarCopy(catalog, workers, store.services.blocking, clock, config, directory, spill)
-    instance.budget.users["columns"] = lambda: config.memory if copy.is_open else 0
+    instance.budget.users["columns"] = lambda: copy.memory
     keeper = Keeper(copy, catalog, workers, instance.usage, clock, renewer.commits)
     return ColumnarQueries(copy, instance.telemetry, keeper.run(), CopyService(copy, catalog, store.membership).run())
 

@@ -43,6 +43,10 @@ if TYPE_CHECKING:
 
 QUERIES_MAX = 4
 """Queries that run at once; others wait."""
+QUERY_BYTES = 128 << 20
+"""Fewer run where `columns.memory` has less than this for each."""
+OVERHEAD_BYTES = 128 << 20
+"""DuckDB's limit leaves out the libraries themselves, and results while they are being made."""
 FILLINGS_MAX = 2
 """Tables that are filled at once; others wait."""
 RETRY_SECONDS = 10.0
@@ -84,7 +88,8 @@ class ColumnarCopy:
         self._database: Database | None = None
         self._opening = asyncio.Lock()
         self._locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
-        self._running = asyncio.Semaphore(QUERIES_MAX)
+        self._queries_max = min(max(config.memory // QUERY_BYTES, 1), QUERIES_MAX)
+        self._running = asyncio.Semaphore(self._queries_max)
         self._filling = asyncio.Semaphore(FILLINGS_MAX)
         self._preparing: dict[int, asyncio.Task[None]] = {}
         self._failed_at: dict[int, float] = {}
@@ -97,6 +102,11 @@ class ColumnarCopy:
     def is_open(self) -> bool:
         """Whether DuckDB is loaded, and has the database."""
         return self._database is not None
+
+    @property
+    def memory(self) -> int:
+        """The bytes that DuckDB may take, and those of its results."""
+        return 0 if self._database is None else self.config.memory + OVERHEAD_BYTES + self._database.result_bytes
 
     @property
     def damaged(self) -> bool:
@@ -114,7 +124,7 @@ class ColumnarCopy:
         """Give back the memory, and with `remove` the disk space."""
         async with self._opening, AsyncExitStack() as held:
             await cancel_all(self._preparing.values())
-            for _ in range(QUERIES_MAX):
+            for _ in range(self._queries_max):
                 await held.enter_async_context(self._running)
             for number in list(self.watched):
                 await self.rest(number)
@@ -330,7 +340,7 @@ class ColumnarCopy:
         """The result of a query of the copy, in a transaction's view.
 
         It is complete before its first part comes, so that rows can still answer after an error; with `surely` there
-        is none to come. Raises NotCopiedError, QueryError 53200, and what DuckDB raises.
+        is none to come. Raises NotCopiedError, and what DuckDB raises.
         """
         async with AsyncExitStack() as resources:
             async with self._running:

@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from shardforge.config import ColumnsConfig
-from shardforge.errors import QueryError
 from shardforge.ports import Blocking
 from shardforge.scheduler.cleanup import outlast
 from shardforge.sql.columnar import aggregates, averages, constant_arguments, functions
@@ -36,6 +35,11 @@ BATCH_ROWS = 8192
 """Rows of a result that come at once."""
 RESULT_BYTES = 32 * 1024 * 1024
 """So much of a result is kept in memory, the rest on disk, until all is there."""
+SMALL_RESULT_BYTES = 1024 * 1024
+"""Such a result is never refused: a batch of rows would take as much."""
+RESULTS_PART: Final = 4
+"""Results are outside DuckDB's own limit. Those that wait for clients may take a quarter of it besides."""
+LACKS_MEMORY: Final = "a lack of memory"
 INTERRUPT_SECONDS = 0.01
 """How often a cancelled query is interrupted, until it has ended."""
 READERS_KEPT: Final = 4
@@ -57,9 +61,12 @@ class Reader(NamedTuple):
 class Database:
     """An open database. Made by `open`."""
 
-    def __init__(self, connection: Cursor, blocking: Blocking, directory: Path | None) -> None:
+    def __init__(self, connection: Cursor, blocking: Blocking, directory: Path | None, memory: int) -> None:
         self.damaged = False
         """Whether DuckDB has met an error after which nothing of it is used."""
+        self.result_bytes = 0
+        """The memory of the results that are being read."""
+        self._result_bytes_max = memory // RESULTS_PART
         self._connection = connection
         self._blocking = blocking
         self._directory = directory
@@ -73,7 +80,7 @@ class Database:
     ) -> tuple[Database, dict[int, Stored]]:
         """The database in a directory or in memory, and the tables that it has. Raises NotCopiedError."""
         connection, stored = await _finished(blocking, partial(_open, directory, config), lambda made: made[0].close())
-        return cls(connection, blocking, directory), stored
+        return cls(connection, blocking, directory, config.memory), stored
 
     async def close(self, *, remove: bool) -> None:
         """Give back the memory, and with `remove` the disk space."""
@@ -136,12 +143,13 @@ class Database:
         """A single None when DuckDB has done its work, and then the result.
 
         With `spill` the result is complete by then, and waits there if it is large.
-        Raises NotCopiedError, QueryError 53200, and what DuckDB raises.
+        Raises NotCopiedError, and what DuckDB raises.
         """
-        cursor, reusable = reader.cursor, False
+        cursor, reusable, counted = reader.cursor, False, 0
         try:
             begun, rest = await self._interruptible(cursor, partial(_first, cursor, sql))
             reusable = rest is None
+            counted = self._admit(begun)
             with ExitStack() as files:
                 pieces = []
                 file = files.enter_context(spill.file()) if rest and spill else None
@@ -157,10 +165,21 @@ class Database:
                     while (batch := await self._interruptible(cursor, partial(_next, rest))) is not None:
                         yield batch
         finally:
+            self.result_bytes -= counted
             if reusable and reader.writes == self._writes and len(self._idle) < READERS_KEPT:
                 self._idle.append(cursor)
             else:
                 await self._blocking.run(cursor.close)
+
+    def _admit(self, batches: deque[pa.RecordBatch]) -> int:
+        """Count the bytes of a result, and return them. Raises NotCopiedError if other results leave no room."""
+        size = sum(batch.nbytes for batch in batches)
+        if size <= SMALL_RESULT_BYTES:
+            return 0
+        if self.result_bytes and self.result_bytes + size > self._result_bytes_max:
+            raise NotCopiedError(LACKS_MEMORY)
+        self.result_bytes += size
+        return size
 
     async def _interruptible(self, cursor: Cursor, call: Callable[[], T]) -> T:
         """The result of a call on a thread, which ends soon when the caller is cancelled."""
@@ -278,7 +297,7 @@ def _first(cursor: Cursor, sql: str) -> tuple[deque[pa.RecordBatch], Any]:
     try:
         reader = cursor.sql(sql).to_arrow_reader(BATCH_ROWS)
     except duckdb.OutOfMemoryException as error:
-        raise _out_of_memory(error) from error
+        raise NotCopiedError(str(error), LACKS_MEMORY) from error
     batches: deque[pa.RecordBatch] = deque()
     size = 0
     while size < RESULT_BYTES:
@@ -291,22 +310,17 @@ def _first(cursor: Cursor, sql: str) -> tuple[deque[pa.RecordBatch], Any]:
 
 
 def _next(reader: pa.RecordBatchReader) -> pa.RecordBatch | None:
-    """The next part of a result; None: there is none. Raises NotCopiedError, QueryError 53200."""
+    """The next part of a result; None: there is none. Raises NotCopiedError."""
     try:
         return reader.read_next_batch()
     except StopIteration:
         return None
     except OSError as error:  # what DuckDB raises in the midst of a result
-        if str(error).startswith("Out of Memory"):
-            raise _out_of_memory(error) from error
-        raise NotCopiedError(str(error), "an error in DuckDB") from error
+        kind = LACKS_MEMORY if str(error).startswith("Out of Memory") else "an error in DuckDB"
+        raise NotCopiedError(str(error), kind) from error
 
 
 def _read_batch(data: bytes, schema: pa.Schema) -> pa.RecordBatch:
     import pyarrow as pa
 
     return pa.ipc.read_record_batch(data, schema)
-
-
-def _out_of_memory(error: Exception) -> QueryError:
-    return QueryError("out of memory", "53200", detail=str(error), hint="See columns.memory.")

@@ -160,7 +160,7 @@ class ColumnarQueries:
             return
         import duckdb
 
-        error: Exception | None = None
+        shown = kind = ""  # not the error itself, whose traceback would keep DuckDB's result until the collector runs
         viewer = partial(view_of, run, translation.tables)
         for wide in (False, True):
             translation, begun = translate(query, run, ordered=ordered, wide=True) if wide else translation, False
@@ -170,17 +170,17 @@ class ColumnarQueries:
                     async for batch in found:
                         begun = True
                         yield batch, translation.answers
-            except (duckdb.Error, NotCopiedError) as raised:
+            except (duckdb.Error, NotCopiedError) as error:
                 if begun:
                     raise
-                error = raised
+                shown, kind = logged(error), getattr(error, "kind", "an error in DuckDB")
                 if "DECIMAL(18)" not in str(error):
                     break
             else:
                 self._telemetry.columnar_queries_total += 1
                 return
-        log.info("a large query was answered by rows: %s", logged(error))
-        self._telemetry.columnar_refused(getattr(error, "kind", "an error in DuckDB"))
+        log.info("a large query was answered by rows: %s", shown)
+        self._telemetry.columnar_refused(kind)
         yield None
 
 

@@ -151,7 +151,7 @@ class CopyService:
         if not running.task.done() or running.task.cancelled() or not running.pieces.empty():
             return Piece()
         self._end(name)
-        running.task.result()  # a query that lacks memory fails for its client
+        running.task.result()  # its error goes to its client
         return Piece(done=True)
 
     async def _produce(self, query: Query, pieces: asyncio.Queue[Piece]) -> None:
