@@ -25,7 +25,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz docs reference proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz docs reference proto lock clean
 
 run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} $(RUNS)/bin/shardforge start
@@ -148,6 +148,9 @@ spread-soak: $(READY) $(RUNS)/.ready  ## two million rows on three nodes, then t
 
 disk-soak: $(READY) $(RUNS)/.ready  ## a small disk filled in twenty ways, beside reads and deletes; needs root to mount it; about 6 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.full_disk
+
+memory-soak: $(READY) $(RUNS)/.ready  ## a table of 3 GB on a node with 1 GB of memory; needs Linux, and a control group to enforce the limit
+	$(RUNS)/bin/python -m tests.e2e.harnesses.memory_limit
 
 combination-soak: $(READY) $(RUNS)/.ready  ## 20,000 random combinations of SQL's features beside PostgreSQL; about 10 minutes
 	$(RUNS)/bin/python -m tests.combinations.compare --count 20000

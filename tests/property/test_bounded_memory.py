@@ -59,11 +59,8 @@ def source(random_: random.Random, value: str, name: str) -> str:
     return f"(SELECT g, CASE WHEN g % {period} > 0 THEN {value} END AS v FROM ({numbered}) n OFFSET 0) {name}"
 
 
-@pytest.mark.parametrize("name", [*ORDERED, *UNORDERED])
-async def test_a_query_keeps_near_its_memory(name, monkeypatch):
-    monkeypatch.setattr(cursors, "BATCH_ROWS", 8)  # one batch of the source must not be all of it
-    monkeypatch.setattr(spill, "on_thread", lambda function, *args: function(*args))  # quicker on a busy machine
-    random_ = random.Random(f"{SEED} {name}")
+def random_query(random_: random.Random, name: str) -> tuple[str, list[str]]:
+    """A query with the operator of this name, and the statements that make its types."""
     kind = random_.choice(list(KINDS))
     value, short = KINDS[kind]
     inner = (ORDERED | UNORDERED)[name].format(
@@ -73,11 +70,19 @@ async def test_a_query_keeps_near_its_memory(name, monkeypatch):
         operation=random_.choice(["UNION", "INTERSECT", "INTERSECT ALL", "EXCEPT ALL"]),
         join=random_.choice(["INNER", "LEFT", "FULL"]),
     )
-    query = f"SELECT {short.format('v')}, n FROM ({inner} OFFSET 0) q (v, n)"
+    types = ["CREATE TYPE pair AS (number int, text text)", f"CREATE TYPE one AS (v {kind})"]
+    return f"SELECT {short.format('v')}, n FROM ({inner} OFFSET 0) q (v, n)", types
+
+
+@pytest.mark.parametrize("name", [*ORDERED, *UNORDERED])
+async def test_a_query_keeps_near_its_memory(name, monkeypatch):
+    monkeypatch.setattr(cursors, "BATCH_ROWS", 8)  # one batch of the source must not be all of it
+    monkeypatch.setattr(spill, "on_thread", lambda function, *args: function(*args))  # quicker on a busy machine
+    query, types = random_query(random.Random(f"{SEED} {name}"), name)
     async with running_node() as node:
         session = session_of(node)
-        await run(session, "CREATE TYPE pair AS (number int, text text)")
-        await run(session, f"CREATE TYPE one AS (v {kind})")
+        for statement in types:
+            await run(session, statement)
         wanted = await run(session, query)
         session.context().work_memory = MEMORY
         tracemalloc.start()
