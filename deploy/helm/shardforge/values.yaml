@@ -14,9 +14,12 @@ storage:
   size: 20Gi
   className: ""
 
+# A node divides its container's limit of memory. Without one, it would count on all memory of the machine.
 resources:
   requests:
     cpu: "1"
+    memory: 2Gi
+  limits:
     memory: 2Gi
 
 # Further variables, such as SHARDFORGE_SQL_MAX_CONNECTIONS: "200".
