@@ -173,7 +173,7 @@ class Database:
 
     def _admit(self, batches: deque[pa.RecordBatch]) -> int:
         """Count the bytes of a result, and return them. Raises NotCopiedError if other results leave no room."""
-        size = sum(batch.nbytes for batch in batches)
+        size: int = sum(batch.nbytes for batch in batches)
         if size <= SMALL_RESULT_BYTES:
             return 0
         if self.result_bytes and self.result_bytes + size > self._result_bytes_max:
