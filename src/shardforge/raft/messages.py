@@ -48,6 +48,8 @@ class MessageKind(enum.IntEnum):
     STORAGE_APPEND_RESPONSE = 16
     STORAGE_APPLY = 17
     STORAGE_APPLY_RESPONSE = 18
+    BEAT = 19
+    ECHO = 20
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -112,6 +114,8 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
 LEADER_MESSAGES: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
 """The messages that only the leader of a term sends in it."""
+HOST_MESSAGES: Final = frozenset({MessageKind.BEAT, MessageKind.ECHO})
+"""Hosts exchange these for all their sleeping groups. No group takes them."""
 PEER_RESPONSES: Final = frozenset(
     {
         MessageKind.APPEND_RESPONSE,

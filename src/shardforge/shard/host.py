@@ -12,9 +12,10 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from shardforge.errors import ConsensusError
+from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
+from shardforge.raft.messages import HOST_MESSAGES
 from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.consensus import FIRST
 from shardforge.shard.descriptor import ShardDescriptor, tiles
@@ -29,6 +30,7 @@ from shardforge.shard.repair.scrub import Scrub
 from shardforge.shard.replica import Replica
 from shardforge.shard.replica_context import LogCounters, ReplicaContext, ReplicaOptions
 from shardforge.shard.rest import Rest
+from shardforge.shard.sleep import Sleep
 from shardforge.shard.snapshot.fetch import Fetch, Pace
 from shardforge.shard.snapshot.service import States
 from shardforge.shard.snapshot.transfer import SnapshotCounters
@@ -40,7 +42,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import CacheMemory
 from shardforge.storage.open_files import FileBudget
 from shardforge.storage.space import Pressure, Space
-from shardforge.versions import VersionGate
+from shardforge.versions import ClusterVersion, VersionGate
 
 FilesOf = Callable[[ShardDescriptor], ShardFiles]
 
@@ -115,6 +117,7 @@ class Host:
         self.leases_asked = 0
         self._rest = Rest(AT_REST_NS)
         self._timing = options.timing
+        self.sleep = Sleep(node, self.peers, clock, options.timing, self.find)
         passes = Passes(blocking)
         self.turns = Turns(clock, passes.run)
         self._with = ReplicaContext(
@@ -135,6 +138,7 @@ class Host:
             CacheMemory(options.cache_bytes),
             passes,
             self.turns,
+            self.sleep,
         )
         network.on_lost(self._on_lost)
         States(network, self.find, self.snapshots)
@@ -259,6 +263,7 @@ class Host:
         """Close a replica that its group has removed; its files are the caller's to delete."""
         replica = self._replicas.pop(shard, None)
         if replica is not None:
+            replica.rouse()
             self._dropping.add(replica)
             try:
                 await replica.close()
@@ -392,12 +397,12 @@ class Host:
         _ = self._tasks.spawn(self.scrub.run())
 
     async def _tick(self) -> None:
-        """Tick all groups, several ticks at a time where that is enough.
+        """Tick all groups that are awake, several ticks at a time where that is enough.
 
         A pause of the loop counts as what was slept for, not as many ticks; followers bear the lag of late.
         """
         owed = 0.0
-        ticks = 0
+        ticks = beaten = 0
         while True:
             steps = self._steps()
             span_ms = steps * self._timing.tick_ms
@@ -414,7 +419,10 @@ class Host:
                 owed += 1 / patience
                 followers_too = owed >= 1
                 owed -= followers_too
-                for replica in list(self._replicas.values()):
+                self.sleep.tick_leaders()
+                if followers_too:
+                    self.sleep.tick_followers()
+                for replica in self._awake():
                     if followers_too or replica.led_term:
                         self._tick_one(replica)
                 ticks += 1
@@ -422,6 +430,12 @@ class Host:
                     for replica in list(self._replicas.values()):
                         replica.expire_pins()
                     self._look_for_damage()
+            if ticks - beaten >= self._timing.heartbeat_ticks and self.gate.allows(ClusterVersion.V0_4):
+                beaten = ticks
+                self.sleep.beat(self._awake())
+
+    def _awake(self) -> list[Replica]:
+        return [replica for replica in self._replicas.values() if not replica.asleep]
 
     def _look_for_damage(self) -> None:
         """Give up a damaged meta shard at once: the repair of other shards needs it.
@@ -451,10 +465,10 @@ class Host:
 
     def _steps(self) -> int:
         """Ticks until something may be due: one while a shard has no leader, else those of one heartbeat or several."""
-        replicas = self._replicas.values()
-        if any(replica.lead is None or replica.hurries for replica in replicas):
+        replicas = self._awake()
+        if self.sleep.hurries or any(replica.lead is None or replica.hurries for replica in replicas):
             return 1
-        leading = any(replica.lead == self.node for replica in replicas)
+        leading = bool(self.sleep.led_since_us) or any(replica.lead == self.node for replica in replicas)
         at_once = 1 if leading and not self._at_rest() else HEARTBEATS_AT_ONCE
         return self._timing.heartbeat_ticks * at_once
 
@@ -467,13 +481,19 @@ class Host:
         return (self._clock.monotonic_ns() - before_ns) / 1e6 - span_ms
 
     def _on_lost(self, node: NodeId) -> None:
+        self.sleep.lose(node)
         for replica in self._replicas.values():
             replica.lose(node)
 
     def _on_raft(self, sender: NodeId, messages: Sequence[Addressed]) -> None:
         for shard, message in messages:
             replica = self._replicas.get(shard)
-            if replica is not None and message.sender == sender:
+            if shard == META_SHARD and message.kind in HOST_MESSAGES and message.sender == sender:
+                try:
+                    self.sleep.take(message)
+                except NetworkError as error:
+                    log.warning("node %d: %s", sender, error)
+            elif replica is not None and message.sender == sender:
                 try:
                     replica.step(message)
                 except DamageError as damage:

@@ -16,7 +16,8 @@ from collections.abc import Sequence
 from shardforge.ids import NodeId
 from shardforge.raft.confchange import ConfChange
 from shardforge.raft.messages import NO_NODE, ConfState, Entry, Message, MessageKind, Snapshot
-from shardforge.raft.state import Role
+from shardforge.raft.sleep import disturbs
+from shardforge.raft.state import Raft, Role
 from shardforge.shard.application import Application
 from shardforge.shard.consensus import (
     TOLD_EVERY_US,
@@ -45,6 +46,9 @@ class GroupMember(StateMachine, ABC):
     def __init__(self, descriptor: ShardDescriptor, files: ShardFiles, context: ReplicaContext, opened: Opened) -> None:
         super().__init__(descriptor, files, context, opened)
         self.failure: Exception | None = None
+        self.asleep = False
+        """Whether it gets no ticks, because the beats of `sleep` stand for its heartbeats."""
+        self._idle_index = self._idle_since_us = 0
         self._record_due = False
         self._telling: asyncio.TimerHandle | None = None
         """When the others are told what is committed."""
@@ -139,6 +143,25 @@ class GroupMember(StateMachine, ABC):
         progress = self._node.raft.tracker.progress
         return {NodeId(node): known.match for node, known in progress.items()}
 
+    # ---- sleep -----------------------------------------------------------------------------------
+
+    @property
+    def raft(self) -> Raft:
+        """The core's state, for the rules of sleep."""
+        return self._node.raft
+
+    def idle_us(self, now_us: int) -> int:
+        """For how long these calls have found it awake, and with the same log."""
+        if self._idle_index != self.last_index:
+            self._idle_index, self._idle_since_us = self.last_index, now_us
+        return now_us - self._idle_since_us
+
+    def rouse(self) -> None:
+        """End its sleep. This comes before anything that may change the core's state."""
+        if self.asleep:
+            self._idle_index = 0
+            self._with.sleep.wake(self)
+
     # ---- what comes from outside -----------------------------------------------------------------
 
     def tick(self) -> None:
@@ -153,13 +176,15 @@ class GroupMember(StateMachine, ABC):
 
     def lose(self, node: NodeId) -> None:
         """The connection from a node has broken, as when its process has ended."""
-        if self.failure is None and self.lead == node:
+        if self.failure is None and self.lead == node and not self.asleep:
             self._node.suspect_leader()
 
     def step(self, message: Message) -> None:
         """Take a message of another member. A snapshot's is kept back until its state is here."""
         if self.failure is not None:
             return
+        if self.asleep and disturbs(self._node.raft, message):
+            self.rouse()
         if message.kind is MessageKind.SNAPSHOT:
             self._begin_fetch(message)
             return
@@ -217,12 +242,14 @@ class GroupMember(StateMachine, ABC):
 
     def change_members(self, change: ConfChange) -> bool:
         """Propose a membership change; whether it was proposed: `members` tells when it is in force."""
+        self.rouse()
         accepted = self.failure is None and bool(self._node.propose_conf_change(change))
         self._wake_pump()
         return accepted
 
     def hand_over(self, to: NodeId) -> None:
         """Let `to` lead: this leader, or the one that it knows, hands over when `to` has caught up."""
+        self.rouse()
         self._node.at(self._now_us()).transfer_leader(to)
         self._wake_pump()
 
@@ -231,6 +258,7 @@ class GroupMember(StateMachine, ABC):
         followers = self.followers()
         voters = [node for node in self.members.voters if node != self._with.node]
         if self.is_leader and voters:
+            self.rouse()
             self._node.at(self._now_us()).transfer_leader(max(voters, key=lambda node: followers.get(NodeId(node), 0)))
             self._send_now()
 
@@ -269,6 +297,7 @@ class GroupMember(StateMachine, ABC):
 
     def _fetched(self, message: Message) -> bool:
         """The message's state is here: let the core take it. Whether it did."""
+        self.rouse()
         self._node.at(self._now_us()).step(message)
         self._wake_pump()
         return self._node.raft.log.has_snapshot

@@ -291,6 +291,7 @@ class Replica(GroupMember):
         if not self._proposals.take(proposals):
             return  # lost, meanwhile
         self._has_turn = bool(self._proposals.queued)
+        self.rouse()
         node = self._node.at(self._now_us())
         index = node.propose(data)
         if index:
@@ -478,6 +479,8 @@ class Replica(GroupMember):
             return 0
         if self.alone:
             return FOREVER_US
+        if self.asleep and self._node.is_leader:
+            self._with.sleep.extend_lease(self)
         return self._node.at(now_us).lease_until_us
 
     def _role_changed(self) -> None:
@@ -539,6 +542,7 @@ class Replica(GroupMember):
     def _stop(self, error: Exception) -> None:
         if self.failure is not None:
             return
+        self.rouse()
         self.failure = error
         self.led_term = 0
         if self._defer_timer is not None:

@@ -11,6 +11,7 @@ from shardforge.ports import Blocking, Clock
 from shardforge.shard.consensus import Timing
 from shardforge.shard.passes import Passes
 from shardforge.shard.peers import Peers
+from shardforge.shard.sleep import Sleep
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.snapshot.transfer import PIECE_BYTES
 from shardforge.shard.space import NodeSpace
@@ -81,3 +82,4 @@ class ReplicaContext(NamedTuple):
     """The memory that the replicas' caches share."""
     passes: Passes
     turns: Turns
+    sleep: Sleep

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from shardforge.node.agent import NodeAgent
-from shardforge.raft.messages import EntryKind
+from shardforge.raft.messages import HOST_MESSAGES, EntryKind
 from shardforge.shard import command, previous, wire
 from shardforge.shard.wire import decode_frame
 from shardforge.sim.cluster import SimNode
@@ -104,6 +104,8 @@ def form_of(family: str, kind: type[msgspec.Struct]) -> str:
 def _forms_in(parcel: Parcel) -> Iterator[str]:
     if parcel.method == RAFT:
         for _, message in decode_frame(parcel.body).raft:
+            if message.kind in HOST_MESSAGES:
+                yield "a beat for sleeping groups"
             for entry in message.entries:
                 if entry.kind is EntryKind.NORMAL and entry.data:
                     yield from _commands_in(command.decode(entry.data))

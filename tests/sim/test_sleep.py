@@ -1,0 +1,143 @@
+"""Idle groups sleep and keep their leases. They wake for work, and when a node is lost."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from shardforge.raft import sleep as rules
+from shardforge.raft.messages import MessageKind
+from shardforge.shard.replica import Replica
+from shardforge.shard.sleep import WAKES_A_TICK, Sleep
+from shardforge.shard.wire import decode_frame
+from shardforge.sim.network import RAFT, Parcel
+from tests.sim.mutation import mutated
+from tests.sim.scenes import Cluster, SceneClient, run_scene, until
+
+MANY = 24
+
+
+def replicas(cluster: Cluster, *nodes: int) -> list[Replica]:
+    return [one for node in nodes or (1, 2, 3) for one in cluster[node].host.replicas if one.id]
+
+
+async def asleep(cluster: Cluster, *nodes: int) -> None:
+    await until(lambda: all(one.asleep for one in replicas(cluster, *nodes)))
+    await asyncio.sleep(0.3)  # the last heartbeats count no more
+
+
+async def at_rest(cluster: Cluster) -> SceneClient:
+    client = await cluster.session(2)
+    await client.run("CREATE TABLE t (id int PRIMARY KEY)")
+    await asleep(cluster)
+    return client
+
+
+def has_lease(replica: Replica) -> bool:
+    return replica.lease_until_us(replica._now_us()) > replica._now_us()
+
+
+def test_sleeping_groups_send_nothing_and_only_a_write_wakes_one() -> None:
+    async def scene(cluster: Cluster) -> None:
+        client = await at_rest(cluster)
+        parcels: list[Parcel] = []
+        cluster.world.watch = parcels.append
+        for _ in range(30):
+            await asyncio.sleep(0.033)
+            assert all(map(has_lease, replicas(cluster, 1)))
+        sent = [one for parcel in parcels if parcel.method == RAFT for one in decode_frame(parcel.body).raft]
+        assert {shard for shard, _ in sent} == {0}
+        assert 0 < sum(message.kind is MessageKind.BEAT for _, message in sent) <= 2 * 21
+        assert await client.value("SELECT count(*) FROM t") == 0
+        await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
+        assert {one.id for one in replicas(cluster) if not one.asleep} == {5}
+        await asleep(cluster)
+
+    run_scene(scene, shards=MANY)
+
+
+async def the_leader_is_lost(cluster: Cluster, how: str = "cut") -> None:
+    client = await at_rest(cluster)
+    terms = [one.term for one in replicas(cluster, 2)]
+    if how == "crash":
+        await cluster.crash(1)
+    else:
+        getattr(cluster, how)(1)
+    await until(lambda: not all(one.asleep for one in replicas(cluster, 2)), 0.8)
+    assert sum(not one.asleep for one in replicas(cluster, 2)) <= 3 * WAKES_A_TICK
+    await until(lambda: all(one.lead in (2, 3) for one in replicas(cluster, 2)), 0.4)
+    assert [one.term - 1 for one in replicas(cluster, 2)] == terms, "votes were split"
+    assert {one.lead for one in replicas(cluster, 2)} == {2, 3}
+    if how == "cut":
+        assert not any(map(has_lease, replicas(cluster, 1)))
+        await until(lambda: not any(one.is_leader for one in replicas(cluster, 1)), 0.6)
+    await client.run("INSERT INTO t SELECT generate_series(1, 100)")
+    await asleep(cluster, 2, 3)
+    if how == "pause":
+        cluster.resume(1)
+
+
+@pytest.mark.parametrize("how", ["crash", "pause", "cut"])
+def test_the_survivors_share_the_groups_of_a_lost_node(how: str) -> None:
+    run_scene(partial(the_leader_is_lost, how=how), shards=MANY)
+
+
+async def a_follower_returns(cluster: Cluster) -> None:
+    client = await at_rest(cluster)
+    wakes = cluster[1].host.sleep.wakes
+    await cluster.crash(3)
+    await asyncio.sleep(1.5)
+    assert cluster[1].host.sleep.wakes == wakes
+    await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(1)[0]})")
+    await asleep(cluster, 1, 2)
+    await cluster.restart(3)
+    await asleep(cluster)
+    assert [one.applied for one in replicas(cluster, 3)] == [one.applied for one in replicas(cluster, 1)]
+
+
+async def a_follower_wakes_and_stands(cluster: Cluster) -> None:
+    await at_rest(cluster)
+    follower = cluster[2].host.find(1)
+    follower.rouse()
+    assert not follower._node.at(follower._now_us()).campaign(), "it has broken its promise"
+
+
+async def the_followers_are_gone_but_their_nodes_answer(cluster: Cluster) -> None:
+    await at_rest(cluster)
+    for node in (2, 3):
+        cluster[node].host.find(1).kill()
+    await asyncio.sleep(0.2)
+    assert [has_lease(one) for one in replicas(cluster, 1)] == [False, True]
+
+
+async def echoes_are_late(cluster: Cluster) -> None:
+    await at_rest(cluster)
+    held = cluster.hold(RAFT, to=1, count=None)
+    await asyncio.sleep(0.1)
+    cluster.hold(RAFT, sender=1, count=None)
+    await asyncio.sleep(0.16)
+    held.release()
+    await asyncio.sleep(0.01)
+    assert not any(map(has_lease, replicas(cluster, 1)))
+
+
+MISTAKES = {
+    a_follower_wakes_and_stands: (rules.wake_follower, "heard_us + raft.config.election_timeout_us", "0"),
+    the_followers_are_gone_but_their_nodes_answer: (Sleep._on_echo, "if shard in link.members", "if False"),
+    echoes_are_late: (Sleep._on_echo, "echo.sent_at", "self._now_us()"),
+    the_leader_is_lost: (Sleep.tick_followers, "silent_ticks += 1", "silent_ticks += 0"),
+}
+
+
+@pytest.mark.parametrize("scene", [a_follower_returns, *MISTAKES])
+def test_sleeping_groups_keep_the_rules_of_raft(scene) -> None:
+    run_scene(scene)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("scene", MISTAKES)
+def test_a_mistake_is_noticed(scene) -> None:
+    with mutated(*MISTAKES[scene]), pytest.raises((AssertionError, TimeoutError)):
+        run_scene(scene)
