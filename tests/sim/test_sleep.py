@@ -9,6 +9,7 @@ import pytest
 
 from shardforge.raft import sleep as rules
 from shardforge.raft.messages import MessageKind
+from shardforge.shard.leader.messages import Close
 from shardforge.shard.replica import Replica
 from shardforge.shard.sleep import WAKES_A_TICK, Sleep
 from shardforge.shard.wire import decode_frame
@@ -58,6 +59,30 @@ def test_sleeping_groups_send_nothing_and_only_a_write_wakes_one() -> None:
     run_scene(scene, shards=MANY)
 
 
+def test_rounds_are_left_out_at_rest_until_something_changes() -> None:
+    async def scene(cluster: Cluster) -> None:
+        client = await at_rest(cluster)
+        await asyncio.sleep(6)
+        controller, calls = cluster[1].controller, []
+        since = controller.lull.since
+        cluster.world.watch = lambda parcel: calls.append(isinstance(parcel.call, Close) and not parcel.is_answer)
+        await asyncio.sleep(4)
+        assert controller.lull.since == since is not None
+        assert sum(calls) <= 4 * (MANY + 1)
+        calls.clear()
+        await client.run("CREATE ROLE somebody")
+        await until(lambda: any(calls), 1)
+        applied = controller.sight_of(5).applied
+        await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
+        assert controller.sight_of(5).applied > applied
+        await asleep(cluster)
+        await asyncio.sleep(5)
+        await cluster.crash(3)
+        await until(lambda: len(controller.health.problems) > MANY, 3)
+
+    run_scene(scene, shards=MANY)
+
+
 async def the_leader_is_lost(cluster: Cluster, how: str = "cut") -> None:
     client = await at_rest(cluster)
     terms = [one.term for one in replicas(cluster, 2)]
@@ -86,10 +111,10 @@ def test_the_survivors_share_the_groups_of_a_lost_node(how: str) -> None:
 
 async def a_follower_returns(cluster: Cluster) -> None:
     client = await at_rest(cluster)
-    wakes = cluster[1].host.sleep.wakes
+    changes = cluster[1].host.sleep.changes
     await cluster.crash(3)
     await asyncio.sleep(1.5)
-    assert cluster[1].host.sleep.wakes == wakes
+    assert cluster[1].host.sleep.changes == changes
     await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(1)[0]})")
     await asleep(cluster, 1, 2)
     await cluster.restart(3)

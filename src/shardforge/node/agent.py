@@ -18,13 +18,12 @@ from shardforge.config.live import LiveConfig
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.link_watch import LinkWatch
-from shardforge.node.meter import Meter
 from shardforge.node.reports import (
     AddressBook,
     Drop,
     NodeReport,
     Poll,
-    report_of,
+    Reporter,
 )
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.rpc.calls import NOTHING, Calls, Method, pack, unpack
@@ -79,9 +78,8 @@ class NodeAgent:
         """None after a write that has failed, and may have happened."""
         self._keeping_version = asyncio.Lock()
         self.book = AddressBook(0, NodeId(0), [])
-        self._services = services
         self._host = host = services.host
-        self._meter = Meter(host.node, clock)
+        self._reporter = Reporter(services, clock)
         self._directory = directory
         self.network = network
         self._blocking = blocking
@@ -109,7 +107,7 @@ class NodeAgent:
 
     def report(self) -> NodeReport:
         """This node's present report."""
-        report = report_of(self._services, self._meter, self.address(), self.release, self.locality)
+        report = self._reporter.report(self.address(), self.release, self.locality)
         holds = self._live.now.cluster.hold_version
         pinned_at, room = self.version.pinned_at, self._host.shard_room
         return replace(report, book=self.book.age, holds_version=holds, pinned_at=pinned_at, shard_room=room)

@@ -10,6 +10,7 @@ from shardforge.ports import Clock
 from shardforge.shard.leader.request_rate import RequestRate
 
 WINDOW_NS = 900_000_000
+UNUSED = ShardUse()
 
 
 class Meter:
@@ -40,6 +41,8 @@ class Meter:
             load.restart()
 
     def _use(self, load: RequestRate, seconds: float) -> ShardUse:
+        if not load.requests and not load.callers:
+            return UNUSED
         remote = sum(load.callers.values())
         total = max(load.requests, remote)  # requests are counted by a sample, and not all calls have a key
         senders = {**load.callers, self._node: total - remote}

@@ -10,13 +10,19 @@ import msgspec
 from shardforge.cluster.members import Member
 from shardforge.cluster.upgrade import Stance
 from shardforge.cluster.usage import ProcessUse, ShardUse
-from shardforge.ids import NodeId, ShardId
-from shardforge.node.meter import Meter
+from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.node.meter import UNUSED, Meter
+from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
+from shardforge.shard.replica import Replica
+from shardforge.shard.rest import Lull
 from shardforge.shard.services import ShardServices
 from shardforge.storage.space import Pressure, Space
 from shardforge.txn.shards.shardmap import NOBODY
 from shardforge.versions import OLDEST, Age
+
+UPKEEP_RATE = 10.0
+"""The nodes themselves send a shard fewer requests a second, when they ask for closed timestamps."""
 
 
 class ShardReport(msgspec.Struct, frozen=True, array_like=True):
@@ -125,12 +131,37 @@ class Drop(msgspec.Struct, frozen=True, array_like=True):
     """The shard that it became a part of, whatever it has applied."""
 
 
-def report_of(services: ShardServices, meter: Meter, address: str, version: str, locality: str) -> NodeReport:
-    """A node's present report."""
-    host, led = services.host, services.leaders.led
-    meter.read({shard: leader.load for shard, leader in led.items()})
-    shards = [
-        ShardReport(
+class Reporter:
+    """Makes a node's reports. It looks at its data shards only now and then while all of them sleep."""
+
+    def __init__(self, services: ShardServices, clock: Clock) -> None:
+        self._host = services.host
+        self._led = services.leaders.led
+        self._clock = clock
+        self._meter = Meter(services.host.node, clock)
+        self._lull = Lull()
+        self._data_shards: list[ShardReport] = []
+
+    def report(self, address: str, version: str, locality: str) -> NodeReport:
+        """The node's present report."""
+        host, meter, meta = self._host, self._meter, self._host.find_meta()
+        meter.read({shard: leader.load for shard, leader in self._led.items()})
+        slumber, uses = host.slumber, meter.shards
+        if slumber is not None:  # reads wake no group, but they are its load
+            uses = {n: use if use.rate >= UPKEEP_RATE else UNUSED for n, use in uses.items() if n != META_SHARD}
+        if not self._lull.skips(self._clock.monotonic_ns() / 1e9, slumber and (slumber, uses)):
+            self._data_shards = [self._of(replica, uses) for replica in host.replicas if replica is not meta]
+            if any(one.tidying or one.occupied or one.failure for one in self._data_shards):
+                self._lull.end()
+        shards = self._data_shards if meta is None else [self._of(meta, meter.shards), *self._data_shards]
+        damaged = {shard: damage.message for shard, damage in host.damaged().items()}
+        lag_ms, repaired = host.lag_ms, list(host.repaired)
+        return NodeReport(
+            host.node, address, version, shards, lag_ms, locality, damaged, *host.space, repaired, meter.process
+        )
+
+    def _of(self, replica: Replica, uses: dict[ShardId, ShardUse]) -> ShardReport:
+        return ShardReport(
             replica.id,
             replica.term,
             replica.lead or NodeId(0),
@@ -141,14 +172,7 @@ def report_of(services: ShardServices, meter: Meter, address: str, version: str,
             str(replica.failure or replica.room.missing or ""),
             replica.followers() if replica.is_leader else {},
             replica.changing_members,
-            meter.shards.get(replica.id),
-            replica.id in led and led[replica.id].occupied,
+            uses.get(replica.id),
+            replica.id in self._led and self._led[replica.id].occupied,
             replica.compactions.busy,
         )
-        for replica in host.replicas
-    ]
-    damaged = {shard: damage.message for shard, damage in host.damaged().items()}
-    lag_ms, repaired = host.lag_ms, list(host.repaired)
-    return NodeReport(
-        host.node, address, version, shards, lag_ms, locality, damaged, *host.space, repaired, meter.process
-    )

@@ -14,6 +14,7 @@ from shardforge.ids import ShardId
 from shardforge.ports import Blocking, Clock
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.host import Host
+from shardforge.shard.rest import Lull
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.space import Disk, Pressure, Space, logs_size
 
@@ -67,11 +68,13 @@ class DiskWatch:
         await cancel_all([self._task])
 
     async def _run(self) -> None:
+        lull = Lull()
         while True:
             await self._clock.sleep(HURRY_SECONDS if self._host.space.pressure else TICK_SECONDS)
             try:
                 await self.look()
-                await self._clean()
+                if not lull.skips(self._now(), self._host.slumber):
+                    await self._clean()
                 if self._now() - self._summed_at >= IDLE_SECONDS:
                     await self.cut_idle_logs()
             except (OSError, DatabaseError) as error:

@@ -20,6 +20,7 @@ from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.waiting import cancel_all
+from shardforge.shard.rest import Lull
 from shardforge.shard.services import ShardServices
 from shardforge.sql.catalog.stale import StaleCatalog, defaults_of
 from shardforge.sql.session.instance import Instance
@@ -74,6 +75,7 @@ class StaleReads:
         self._store: StaleStore | None = None
         self._catalog: StaleCatalog | None = None
         self._wanted = asyncio.Event()
+        self._lull = Lull()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -87,15 +89,25 @@ class StaleReads:
 
     async def _run(self) -> None:
         while True:
-            self._wanted.clear()
-            if not self._whole():
-                await self._leave("this node does not hold all shards any more")
-            elif self.instance is not None or not self._host.meta.alone:  # an only voter never stands by
-                await self._ask()
+            if not self._lull.skips(self._clock.monotonic_ns() / 1e9, self._unread_state()):
+                await self._round()
             await self._clock.sleep(INTERVAL_SECONDS)
             with suppress(TimeoutError):
                 async with asyncio.timeout(IDLE_SECONDS - INTERVAL_SECONDS):
                     await self._wanted.wait()
+
+    def _unread_state(self) -> object:
+        """While this stays the same, a newer timestamp would show the same rows, and nobody wants one."""
+        meta, slumber = self._host.find_meta(), self._host.slumber
+        read = self._wanted.is_set() or any(one and one.sessions for one in (self.instance, self.standby))
+        return None if read or meta is None or slumber is None else (slumber, meta.applied)
+
+    async def _round(self) -> None:
+        self._wanted.clear()
+        if not self._whole():
+            await self._leave("this node does not hold all shards any more")
+        elif self.instance is not None or not self._host.meta.alone:  # an only voter never stands by
+            await self._ask()
 
     def _whole(self) -> bool:
         return self._host.find_meta() is not None and holds_all(self._host)
@@ -106,7 +118,10 @@ class StaleReads:
             closed = await closed_now(self._services)
         except DatabaseError as error:
             log.debug("no timestamp is closed now: %s", error)
+            self._lull.end()
         else:
+            if closed.timestamp < closed.last:  # a commit under way has held it back
+                self._lull.end()
             self.closed.timeline = self._services.oracle.timeline
             self.closed.offer(closed, asked_us)
 

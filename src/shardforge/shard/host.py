@@ -29,7 +29,7 @@ from shardforge.shard.repair.salvage import read_everything
 from shardforge.shard.repair.scrub import Scrub
 from shardforge.shard.replica import Replica
 from shardforge.shard.replica_context import LogCounters, ReplicaContext, ReplicaOptions
-from shardforge.shard.rest import Rest
+from shardforge.shard.rest import Lull, Rest
 from shardforge.shard.sleep import Sleep
 from shardforge.shard.snapshot.fetch import Fetch, Pace
 from shardforge.shard.snapshot.service import States
@@ -52,6 +52,8 @@ HEARTBEATS_AT_ONCE = 2
 """A node that leads nothing, or nothing that anybody asked for of late, looks at the clockwork once in so many
 heartbeats: wake-ups are what a node at rest costs, an election timeout is many more, and the lease still holds."""
 AT_REST_NS = 2_000_000_000
+MANY_REPLICAS = 16
+"""Rounds over fewer replicas cost too little to be left out."""
 PATIENCE_MAX = 2.0
 """A loop that is often late stretches its followers' election timeout, at most so many times."""
 LATE_MS = 5.0
@@ -102,6 +104,9 @@ class Host:
         self._reopening = Reopener(clock, self._tasks, self._reopen, self._give_up)
         self._clock = clock
         self._replicas: dict[ShardId, Replica] = {}
+        self._ticked: list[Replica] | None = None
+        self._ticked_at = 0
+        """The replicas that were awake at this count of `Sleep.changes`; None after one has come or gone."""
         self._listeners: list[Callable[[Replica], None]] = []
         self.reshape_listeners: list[Callable[[Replica], None]] = []
         """Before anything else happens, each gets the child of a split, or the replica that a merge has enlarged."""
@@ -116,6 +121,8 @@ class Host:
         self._repairs_told = 0
         self.leases_asked = 0
         self._rest = Rest(AT_REST_NS)
+        self._unwritten = 0
+        self._unwritten_lull = Lull()
         self._timing = options.timing
         self.sleep = Sleep(node, self.peers, clock, options.timing, self.find)
         passes = Passes(blocking)
@@ -185,8 +192,11 @@ class Host:
                     self.lost[descriptor.id] = error
                     continue
                 replica = self._over(descriptor, files, self._salvager(descriptor, files))
-            self._replicas[replica.id] = replica
+            self._put(replica)
             self._look_whether_kept(replica)
+
+    def _put(self, replica: Replica) -> None:
+        self._replicas[replica.id], self._ticked = replica, None
 
     @property
     def shard_room(self) -> int | None:
@@ -249,7 +259,8 @@ class Host:
             if not replica.only_copy:
                 raise
             opened = await self._blocking.run(self._salvager(descriptor, files))
-        self._replicas[replica.id] = again = self._over(descriptor, files, lambda: opened)
+        again = self._over(descriptor, files, lambda: opened)
+        self._put(again)
         self._look_whether_kept(again)
         again.start()
         self._changed(again)
@@ -264,6 +275,7 @@ class Host:
         replica = self._replicas.pop(shard, None)
         if replica is not None:
             replica.rouse()
+            self._ticked = None
             self._dropping.add(replica)
             try:
                 await replica.close()
@@ -288,7 +300,17 @@ class Host:
 
     def unwritten_bytes(self) -> int:
         """The bytes that the replicas have accepted, and still have to write to the disk."""
-        return sum(replica.unwritten_bytes for replica in self._replicas.values())
+        if not self._unwritten_lull.skips(self._clock.monotonic_ns() / 1e9, self.slumber):
+            self._unwritten = sum(one.unwritten_bytes for one in self._replicas.values() if one.id != META_SHARD)
+        meta = self.find_meta()
+        return self._unwritten + (0 if meta is None else meta.unwritten_bytes)
+
+    @property
+    def slumber(self) -> int | None:
+        """A value that stays the same while all of many data shards here sleep, on a disk with room; else None."""
+        if len(self._replicas) < MANY_REPLICAS or self.lacks_space():
+            return None
+        return None if any(one.id != META_SHARD for one in self._awake()) else self.sleep.changes
 
     def damaged(self) -> dict[ShardId, DamageError]:
         """The shards whose replicas here are damaged, whether these go on for now or not. The logs tell each once.
@@ -343,7 +365,7 @@ class Host:
             if forked is None:
                 return  # it was removed from this node since: its group has no member here
             child = Replica(shard, forked[0], self._with, forked[1:])
-            self._replicas[shard.id] = child
+            self._put(child)
             self._warn_of_files(len(self._replicas))
             parent.cache.share_with(child.cache)
             child.start(inherits_us)
@@ -435,7 +457,10 @@ class Host:
                 self.sleep.beat(self._awake())
 
     def _awake(self) -> list[Replica]:
-        return [replica for replica in self._replicas.values() if not replica.asleep]
+        if self._ticked is None or self._ticked_at != self.sleep.changes:
+            self._ticked = [replica for replica in self._replicas.values() if not replica.asleep]
+            self._ticked_at = self.sleep.changes
+        return self._ticked
 
     def _look_for_damage(self) -> None:
         """Give up a damaged meta shard at once: the repair of other shards needs it.

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+LULL_SECONDS = 10.0
+"""The longest time between two rounds."""
+
 
 class Rest:
     """Tells from counts of what was done so far whether anything was done of late."""
@@ -18,3 +21,31 @@ class Rest:
         if counts != self._counts:
             self._counts, self._since_ns = counts, now_ns
         return now_ns - self._since_ns >= self._after_ns
+
+
+class Lull:
+    """Lets a round over all shards be left out while what it depends on stays the same, but never for long."""
+
+    def __init__(self, after_seconds: float = 0.0) -> None:
+        """Rounds go on for `after_seconds` after a change."""
+        self._after_seconds = after_seconds
+        self._state: object = None
+        self._changed_at = self._done_at = 0.0
+
+    def skips(self, now: float, state: object) -> bool:
+        """Whether to leave out this round. The state None stands for a node that is at work."""
+        if state is None or state != self._state:
+            self._state, self._changed_at = state, now
+        elif now - self._changed_at >= self._after_seconds and now - self._done_at < LULL_SECONDS:
+            return True
+        self._done_at = now
+        return False
+
+    @property
+    def since(self) -> float | None:
+        """When the state last changed; None at work. It is the state of rounds that depend on the same things."""
+        return None if self._state is None else self._changed_at
+
+    def end(self) -> None:
+        """Let the next round take place."""
+        self._state = None

@@ -59,7 +59,8 @@ class Sleep:
     ) -> None:
         self.led_since_us: dict[ShardId, int] = {}
         """When each sleeping leader fell asleep."""
-        self.wakes = 0
+        self.changes = 0
+        """How often a replica has fallen asleep or woken."""
         self._node = node
         self._peers = peers
         self._clock = clock
@@ -95,7 +96,7 @@ class Sleep:
                 rules.stand_in_line(raft, shard)
             _unlink(self._leaders, shard)
         member.asleep = False
-        self.wakes += 1
+        self.changes += 1
 
     def _send(self, kind: MessageKind, to: int, run: int, sent_at: int, shards: bytes) -> None:
         self._peers.add(META_SHARD, [Message(kind, to, self._node, index=run, context=shards, sent_at=sent_at)])
@@ -113,6 +114,7 @@ class Sleep:
             idle = member.id != META_SHARD and member.is_leader and member.idle_us(now_us) >= IDLE_US
             if idle and rules.leader_may_sleep(member.raft, silent_before_us):
                 member.asleep, self.led_since_us[member.id] = True, now_us
+                self.changes += 1
                 for node in sorted(member.raft.tracker.progress.keys() - {self._node}):
                     link = self._followers.setdefault(node, _Link())
                     link.members[member.id], link.named = member, b""
@@ -162,6 +164,7 @@ class Sleep:
         for shard, term, index in decode(beat.context, _NAMED):
             member = self._find(shard)
             if member and member.failure is None and rules.follower_may_sleep(member.raft, beat.sender, term, index):
+                self.changes += not member.asleep
                 sleeping[shard], member.asleep = member, True
             else:
                 refused.append(shard)

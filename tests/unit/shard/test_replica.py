@@ -19,7 +19,6 @@ from shardforge.config import Config
 from shardforge.encoding.keys import bucket_boundary, meta_key, range_prefix
 from shardforge.errors import ConsensusError, StorageError, TransactionError
 from shardforge.ids import INFINITY, META_SHARD, NodeId
-from shardforge.node.reports import Meter, report_of
 from shardforge.ports import sync_each
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.application import Application
@@ -347,9 +346,7 @@ async def test_a_node_can_tell_of_a_replica_that_is_closed(tmp_path):
     store = await open_store(data, Config(), SystemClock(), blocking)
     replica = store.router.shard_of(A).leader.replica
     await replica.close()
-    sizes = {
-        shard.shard: shard.bytes for shard in report_of(store.services, Meter(1, SystemClock()), "", "", "").shards
-    }
+    sizes = {shard.shard: shard.bytes for shard in Reporter(store.services, SystemClock()).report("", "", "").shards}
     assert sizes[replica.id] == 0
     assert store.host.unwritten_bytes() >= 0
     await store.close()

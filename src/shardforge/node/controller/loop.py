@@ -45,7 +45,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.agent import REPORT, NodeAgent
 from shardforge.node.controller.merges import ShardMerger
-from shardforge.node.controller.overview import ShardSight, overview
+from shardforge.node.controller.overview import ShardSight, essence, overview
 from shardforge.node.controller.replacement import ReplicaReplacer
 from shardforge.node.controller.replicas import ReplicaKeeper
 from shardforge.node.controller.shard_map import ShardMap
@@ -53,13 +53,11 @@ from shardforge.node.controller.shard_moves import ShardMoves
 from shardforge.node.controller.splits import ShardSplitter
 from shardforge.node.controller.version import VersionRaiser
 from shardforge.node.membership.rows import MemberRows
-from shardforge.node.reports import (
-    AddressBook,
-    NodeReport,
-)
+from shardforge.node.reports import AddressBook, NodeReport
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
 from shardforge.shard.replica import Replica
+from shardforge.shard.rest import Lull
 from shardforge.storage.open_files import REMEDY, no_room
 from shardforge.storage.space import Pressure
 from shardforge.txn.shards.controller_rows import ControllerRows
@@ -138,6 +136,7 @@ class ClusterController:
         self._changing = asyncio.Lock()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
         self._changed = asyncio.Event()
+        self.lull = Lull(BALANCE_SECONDS + 2 * ROUND_SECONDS)
         host.listen(self._on_change)
 
     @property
@@ -173,6 +172,7 @@ class ClusterController:
 
     def wake(self) -> None:
         """Have the next round begin at once."""
+        self.lull.end()
         self._changed.set()
 
     def now(self) -> float:
@@ -450,11 +450,19 @@ class ClusterController:
                 return sight
         raise ConsensusError(f"nothing is known of shard {shard} yet", hint="Try again in a moment.")
 
+    def _idle_state(self, told: Mapping[NodeId, NodeReport]) -> object:
+        """What a round depends on besides the time; None while anything is under way."""
+        if self._host.slumber is None or self.history.moving() or self.history.transfers or self.map.busy:
+            return None
+        return [essence(one) for one in told.values()], self.sight(), self.members, self._faults, self.config
+
     async def _round(self) -> None:
         now, told, shards = self.now(), self._told(), self.map.shards
         self.liveness.down_after = self.config.replication.down_after_sec
         self.liveness.listen(now)
         self._look_at_links(now)
+        if self.lull.skips(now, self._idle_state(told)):
+            return
         sights = {sight.descriptor.id: sight for sight in overview(shards, told, self.usage, self.health.problems)}
         whole = self.map.whole and len(sights) == len(shards)
         processes = {node: told[node].use for node in self.sight().alive if node in told}
@@ -476,6 +484,8 @@ class ClusterController:
             self.history.keep(sights)
         states = [one.state._replace(occupied=True) if n in reshaped else one.state for n, one in sights.items()]
         plan = plan_of(view, states, self.history, self.settings, now, balancing=balancing)
+        if plan.goals or not whole or not self.usage.steady:
+            self.lull.end()
         self.moves.tick(sights)
         for move in plan.moves:
             self.event(f"shard {move.shard}: moves from node {move.source} to node {move.target}")

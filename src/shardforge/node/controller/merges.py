@@ -14,6 +14,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
 from shardforge.node.controller.shard_map import MERGED_BYTES_MAX
 from shardforge.ports import Clock
+from shardforge.shard.rest import Lull
 from shardforge.txn.shards.shardmap import sticky_of
 
 if TYPE_CHECKING:
@@ -46,8 +47,11 @@ class ShardMerger:
 
     async def run(self) -> None:
         """Watch until cancelled."""
+        lull = Lull()
         while True:
             await self._clock.sleep(ROUND_SECONDS)
+            if lull.skips(self._controller.now(), self._controller.lull.since):
+                continue
             if (left := self.due()) is not None:
                 try:
                     await self.merge(left)

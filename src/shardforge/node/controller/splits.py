@@ -19,6 +19,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import CUT, HALVE, SURVEY
 from shardforge.ports import Clock
+from shardforge.shard.rest import Lull
 from shardforge.storage.open_files import no_room
 
 if TYPE_CHECKING:
@@ -62,8 +63,11 @@ class ShardSplitter:
 
     async def run(self) -> None:
         """Watch until cancelled."""
+        lull = Lull()
         while True:
             await self._clock.sleep(ROUND_SECONDS)
+            if not self._busy and lull.skips(self._controller.now(), self._controller.lull.since):
+                continue
             now = self._controller.now()
             self._rests = {shard: until for shard, until in self._rests.items() if until > now}
             while large := next(filter(self._too_large, self._controller.shards()), None):
