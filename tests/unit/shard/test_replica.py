@@ -19,6 +19,7 @@ from shardforge.config import Config
 from shardforge.encoding.keys import bucket_boundary, meta_key, range_prefix
 from shardforge.errors import ConsensusError, StorageError, TransactionError
 from shardforge.ids import INFINITY, META_SHARD, NodeId
+from shardforge.node.reports import Reporter
 from shardforge.ports import sync_each
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.application import Application
