@@ -151,7 +151,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "locks without writes not checked": (
         scenes.a_transaction_without_writes_loses_its_lock,
-        mutated(Transaction.commit, "checked=bool(self.locks)", "checked=False"),
+        mutated(Transaction.commit, "checked=self.row_locks.holds_any", "checked=False"),
     ),
     "children looked for in the snapshot": (
         scenes.a_child_is_newer_than_the_snapshot_of_a_delete,
