@@ -14,9 +14,11 @@ import psycopg
 
 from bench.clusters import Three, status_of, three_shardforge
 from shardforge.cli.remote import Remote
+from shardforge.errors import ConsensusError
 
 SETTLE_SECONDS = 20
 SPLIT_SECONDS = 30
+AGAIN_SECONDS = 0.2
 ROWS_A_SHARD = 4
 
 
@@ -27,8 +29,20 @@ def fill(three: Three, shards: int) -> None:
         connection.execute("INSERT INTO t SELECT generate_series(1, %s::int), 0", [ROWS_A_SHARD * shards])
     remote, line = Remote(f"127.0.0.1:{three.front.port}"), [1]
     while len(line) < shards:
-        child = remote.ask("shard.split", msgspec.msgpack.encode((line[0], b"")), SPLIT_SECONDS)
-        line = [*line[1:], line[0], msgspec.msgpack.decode(child)]
+        line = [*line[1:], line[0], split(remote, line[0])]
+
+
+def split(remote: Remote, shard: int) -> int:
+    """Split a shard, and return the new one. A shard refuses that for a moment while its leader changes."""
+    end = time.monotonic() + SPLIT_SECONDS
+    while True:
+        try:
+            child = remote.ask("shard.split", msgspec.msgpack.encode((shard, b"")), SPLIT_SECONDS)
+            return msgspec.msgpack.decode(child, type=int)
+        except ConsensusError:
+            if time.monotonic() > end:
+                raise
+            time.sleep(AGAIN_SECONDS)
 
 
 def at_rest(three: Three, seconds: float) -> list[float]:
