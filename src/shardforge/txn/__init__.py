@@ -4,6 +4,7 @@ A transaction keeps its writes here until COMMIT. Its locks and pending commits 
 it calls through `shard.client`. docs/ARCHITECTURE.md has the rules R1 to R8 that the code quotes.
 
     a transaction     transaction  states  writes  point_reads  spans  row_locks  bulk/ (large ones)
+    its past          savepoints  undo_log  hidden (what its statements must not see)
     COMMIT            commit  attempt  commit_keys  records
     the process       store  membership  reclaim  deadlock
     old versions      snapshots  feeds/ (commits in their order)  stale/ (stale reads)

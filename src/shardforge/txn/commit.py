@@ -43,7 +43,8 @@ from shardforge.shard.replies import tell
 from shardforge.shard.weights import fits_one_command
 from shardforge.txn.attempt import Attempt, is_large
 from shardforge.txn.bulk.loaded import announce_loaded, stage
-from shardforge.txn.bulk.streamed import Streamed, stream
+from shardforge.txn.bulk.streamed import Streamed
+from shardforge.txn.bulk.streaming import stream
 from shardforge.txn.states import TxnState
 from shardforge.versions import ClusterVersion
 

@@ -260,8 +260,7 @@ class Coordinator:
         if transaction.snapshot:
             self.snapshots.unpin(transaction.snapshot)
             transaction.snapshot = Timestamp(0)
-        if transaction.lock_log:
-            free_later(transaction.lock_log)
+        transaction.release(0)
         if transaction.reads is not None:
             free_later(transaction.reads.spans)
 

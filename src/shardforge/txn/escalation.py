@@ -4,6 +4,7 @@
 
 Spans hold a streamed key by its intent, so they keep nobody from the keys between. Rows that are locked and not written
 have no such sign. Their spans hold all rows between them too, so they are made only where such locks are many.
+ROLLBACK TO frees the keys whose intents it removes, but no other key of a span.
 Invariant: a row lock is given back only when a span holds its row, both at the leader and in the answers to reclaims.
 """
 
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
 
 async def escalate(transaction: Transaction, locks_max: int) -> None:
-    """Forget as many keys as possible. It yields. Raises 57P03 and 40001: the transaction is to be rolled back then."""
+    """Forget as many keys as possible. It yields. Raises 57P03 and 40001."""
     takes_long()
     locks, streamed, reads = transaction.row_locks, transaction.streamed, transaction.reads
     chosen = _chosen(transaction, locks_max)
@@ -43,6 +44,8 @@ async def escalate(transaction: Transaction, locks_max: int) -> None:
             await locks.returned()
     if reads is not None and len(reads.keys) > locks_max // 2:
         reads.forget_keys()
+    if transaction.savepoints is not None:
+        transaction.savepoints.forget_locks(locks.held)
     locks.unescalated = len(locks.held)
     transaction.writes.keep_only(max(len(locks.held), 0 if streamed is None else len(streamed.loaded)))
 
@@ -50,11 +53,12 @@ async def escalate(transaction: Transaction, locks_max: int) -> None:
 def _chosen(transaction: Transaction, locks_max: int) -> dict[SpanKind, list[bytes]]:
     """The locked keys that each kind of span is to hold. None can hold a key that has neither a row nor an intent."""
     streamed, unstreamed = transaction.streamed, transaction.writes.values
+    earlier = () if transaction.savepoints is None else transaction.savepoints.locked_earlier
     found: dict[SpanKind, list[bytes]] = {}
     for some in transaction.locks.parts():
         for key, held in each(some.items()):
-            written = streamed is not None and key in streamed.keys
-            if written or (held.version and key < META_START and key not in unstreamed):
+            written = streamed is not None and key in streamed.keys and key not in earlier
+            if key not in unstreamed and (written or (held.version and key < META_START)):
                 kind = held.strength, written
                 if kind not in found:
                     found[kind] = Pile()

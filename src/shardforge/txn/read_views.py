@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from shardforge.ids import Timestamp
+from shardforge.txn.hidden import HiddenWrites
 from shardforge.txn.rows import Isolation
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ class CursorView(ReadView):
     """The rows that the running statement sees, whatever its transaction reads and writes later."""
 
     def __init__(self, transaction: Transaction) -> None:
-        self._hidden = transaction.writes.open_view()
+        self._hidden: HiddenWrites | None = transaction.writes.open_view()
         shares = transaction.isolation is not Isolation.READ_COMMITTED
         super().__init__(transaction, None if shares else transaction.snapshot)
 
@@ -95,7 +96,9 @@ class CursorView(ReadView):
 
     def close(self) -> None:
         super().close()
-        self._transaction.writes.close_view(self._hidden)
+        if self._hidden is not None:
+            self._transaction.writes.close_view(self._hidden)
+            self._hidden = None
 
 
 class PresentView(ReadView):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from shardforge.errors import DatabaseError, QueryError, TransactionError, serialization_failure
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import each, free_later, preemptible, yield_now, yield_point
+from shardforge.scheduler.yielding import each, preemptible, yield_now, yield_point
 from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.leader.locks import LockStrength
@@ -25,7 +25,8 @@ from shardforge.shard.leader.messages import LockWaitPolicy
 from shardforge.shard.oracle.timeline import Timeline
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.bulk.loaded import Source
-from shardforge.txn.bulk.streamed import load, stream
+from shardforge.txn.bulk.streamed import load
+from shardforge.txn.bulk.streaming import stream, undo_streamed
 from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, not_granted, set_back
 from shardforge.txn.escalation import escalate
 from shardforge.txn.point_reads import get_many, try_version, values_at
@@ -33,6 +34,7 @@ from shardforge.txn.read_views import PresentView, ReadView
 from shardforge.txn.reader import Reader
 from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, try_fetch
 from shardforge.txn.rows import HeldLock, Isolation, Locked, ReadSet, WaitPolicy
+from shardforge.txn.savepoints import Savepoints
 from shardforge.txn.states import TxnState, may_follow
 from shardforge.versions import ClusterVersion
 
@@ -101,9 +103,7 @@ class Transaction(Reader):
         """That of its commit."""
         self.on_end: Callable[[bool], None] | None = None
         """Called once with whether it is committed, when a commit that nobody waits for any more is decided."""
-        self._savepoints: list[tuple[int, int]] = []
-        self.lock_log: list[tuple[bytes, HeldLock | None]] = []
-        """The locks taken since the first savepoint, each with the one that the row had before."""
+        self.savepoints: Savepoints | None = None
         self.view: ReadView | None = None
         """The top of the stack of read views."""
         self.snapshots = coordinator.snapshots
@@ -141,7 +141,8 @@ class Transaction(Reader):
         """Exactly those of the keys that it has written or deleted."""
         if self.row_locks.spans is None:
             return {key for key in keys if self.has_changed(key)}
-        return set(await self._intents_on(keys)) | {key for key in keys if key in self.writes.values}
+        buffered = {key for key in keys if key in self.writes.values}
+        return buffered.union(await self.intents_on([key for key in keys if key not in buffered]))
 
     # ---- reads -----------------------------------------------------------------------------------
 
@@ -214,7 +215,7 @@ class Transaction(Reader):
             if seen:
                 return value
             if seen is None and self._may_be_intent(key):
-                own = await self._intents_on((key,))
+                own = await self.intents_on((key,))
                 if own:
                     return own[key]
         timestamp = self.snapshot or await self.read_timestamp()
@@ -283,9 +284,9 @@ class Transaction(Reader):
             try_fetch(router, keys)
         own: dict[bytes, bytes | None] = {}
         if self.streamed is not None:
-            own = await self._locked_intents(keys, strength)
+            own = await self._locked_intents([key for key in keys if key not in self.writes.values], strength)
         for place, key in enumerate(each(keys), start):
-            if key in own and key not in self.writes.values:
+            if key in own:
                 result.append(Locked(key, granted=True, value=own[key], changed=False))
                 continue
             if (place < len(wanted) - 1 or locks.has_ahead) and self.must_ask(key, strength):
@@ -301,8 +302,8 @@ class Transaction(Reader):
     async def _locked_intents(self, keys: Sequence[bytes], strength: LockStrength) -> dict[bytes, bytes | None]:
         """The values of its intents on those keys that need no stronger lock."""
         if self.row_locks.spans is None:
-            return await self._intents_on([key for key in keys if self._holds(key, strength)])
-        own = await self._intents_on(keys)
+            return await self.intents_on([key for key in keys if self._holds(key, strength)])
+        own = await self.intents_on(keys)
         return {key: value for key, value in own.items() if strength <= _WRITE_STRENGTH or self._holds(key, strength)}
 
     async def lock_new(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
@@ -314,8 +315,8 @@ class Transaction(Reader):
             await self.read_timestamp()
         rewrites = self.row_locks.spans is not None and bool(await self.changed_among(keys))
         if not rewrites and lock_vacant(self, self._coordinator, keys):
-            if self._savepoints:
-                self.lock_log += [(key, None) for key in keys]
+            if self.savepoints is not None:
+                self.savepoints.lock_log += [(key, None) for key in keys]
             return {}
         found = await self.lock(keys, LockStrength.UPDATE, WaitPolicy.NEW)
         return {lock.key: lock.value for lock in found if lock.value is not None}
@@ -369,8 +370,8 @@ class Transaction(Reader):
         held, last = self.locks.get(key), self._last  # many rows have the same: they keep one for all
         if held is not None and held.strength >= strength:
             strength = held.strength
-        elif self._savepoints:
-            self.lock_log.append((key, held))
+        elif self.savepoints is not None:
+            self.savepoints.lock_log.append((key, held))
         if last is None or last.version != version or last.strength is not strength:
             last = self._last = HeldLock(strength, Timestamp(version))
         self.locks[key] = last
@@ -382,7 +383,7 @@ class Transaction(Reader):
             if await self.get(key) is None:
                 return Locked(key, granted=False, value=None, changed=False)
             patience = LockWaitPolicy.ALWAYS
-        own = await self._intents_on((key,)) if self._may_be_intent(key) and key not in self.writes.values else None
+        own = await self.intents_on((key,)) if self._may_be_intent(key) and key not in self.writes.values else None
         if own and patience is not LockWaitPolicy.NEVER:
             patience = LockWaitPolicy.ALWAYS
         ahead = self.row_locks.from_ahead(key, strength)
@@ -485,12 +486,9 @@ class Transaction(Reader):
     # ---- what is intents already -----------------------------------------------------------------
 
     async def stream(self) -> None:
-        """Let the writes so far leave this node's memory, if the transaction is large (`streamed`).
-
-        Raises ConsensusError 57P03 and TransactionError 40001: the transaction is to be rolled back then.
-        """
+        """Let the writes so far leave this node's memory, if the transaction is large. Raises as `bulk.streaming`."""
         if self.writes.large:
-            await stream(self._coordinator, self)
+            await preemptible(stream(self._coordinator, self))
             if self._is_escalation_due():
                 await self._escalate()
 
@@ -498,8 +496,7 @@ class Transaction(Reader):
         locks, most = self.row_locks, self._coordinator.memory.locks_max
         if len(locks.held) - locks.unescalated < most and (self.streamed is None or len(self.streamed.keys) < most):
             return False
-        gate = self._coordinator.client.host.gate
-        return not self._savepoints and not locks.has_ahead and gate.allows(ClusterVersion.V0_4)
+        return not locks.has_ahead and self._coordinator.client.host.gate.allows(ClusterVersion.V0_4)
 
     async def _escalate(self) -> None:
         await preemptible(escalate(self, self._coordinator.memory.locks_max))
@@ -512,38 +509,48 @@ class Transaction(Reader):
     def _may_be_intent(self, key: bytes) -> bool:
         return self.streamed is not None and self.streamed.may_have(key)
 
-    async def _intents_on(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+    async def intents_on(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        """Its intents on these keys. One that the buffer covers is in doubt after a failure, and is not asked for."""
         return {} if self.streamed is None else await self.streamed.values(self, keys)
 
     # ---- savepoints ------------------------------------------------------------------------------
 
     def savepoint(self) -> int:
         """Mark a point to roll back to."""
-        self._savepoints.append((self.writes.position(), len(self.lock_log)))
-        return len(self._savepoints) - 1
+        if self.savepoints is None:
+            self.savepoints = Savepoints()
+        return self.savepoints.add(self.writes.position())
 
-    def rollback_to(self, savepoint: int) -> None:
-        """Undo writes and locks made since; the savepoint itself remains."""
-        del self._savepoints[savepoint + 1 :]
-        writes, locks = self._savepoints[savepoint]
-        self.writes.undo_to(writes)
-        while len(self.lock_log) > locks:
+    async def rollback_to(self, savepoint: int) -> None:
+        """Undo writes and row locks made since; the savepoint itself remains. It yields. Raises as `undo_writes`."""
+        savepoints = self.savepoints
+        assert savepoints is not None, "the savepoint is set"
+        savepoints.keep(savepoint + 1)
+        await self.undo_writes(savepoint)
+        while len(savepoints.lock_log) > savepoints.locks[savepoint]:
             yield_point()
-            key, before = self.lock_log.pop()
+            key, before = savepoints.lock_log.pop()
             if key in self.locks:  # else a statement has given the lock back
                 set_back(self, key, before)
 
-    def undo_writes(self, savepoint: int) -> None:
-        """Undo the writes made since, and keep the locks."""
-        self.writes.undo_to(self._savepoints[savepoint][0])
+    async def undo_writes(self, savepoint: int) -> None:
+        """Undo the writes made since, and keep the row locks. It yields. Raises as `undo_streamed`."""
+        assert self.savepoints is not None, "the savepoint is set"
+        self.writes.undo_to(self.savepoints.writes[savepoint])
+        if self.has_streamed_since(savepoint):
+            await undo_streamed(self, self.savepoints.writes[savepoint])
+
+    def has_streamed_since(self, savepoint: int) -> bool:
+        """Whether it takes calls to the leaders to undo the writes made since."""
+        undo, savepoints = self.writes.undo, self.savepoints
+        return undo is not None and savepoints is not None and undo.spilled > savepoints.writes[savepoint]
 
     def release(self, savepoint: int) -> None:
         """Forget the savepoint and later ones; their writes and locks stay."""
-        del self._savepoints[savepoint:]
-        if not self._savepoints:
-            free_later(self.lock_log)
-            self.lock_log = []
-            self.writes.forget_undo()
+        if self.savepoints is not None:
+            self.savepoints.keep(savepoint)
+        if not savepoint:
+            self.savepoints = self.writes.undo = None
 
     # ---- the end ---------------------------------------------------------------------------------
 

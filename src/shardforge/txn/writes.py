@@ -1,22 +1,24 @@
 """Buffers the writes of transactions in the memory of the node that runs them. All buffers share one limit.
 
-What a large transaction has written leaves it before the commit (`streamed`). A place for each key stays, until
+What a large transaction has written leaves it before the commit (`bulk`). A place for each key stays, until
 spans stand for these (`escalation`).
-PURE.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, islice
-from typing import Final, TypeAlias
+from typing import Final
 
 from sortedcontainers import SortedList
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import Pile, in_order
+from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
 from shardforge.scheduler.yielding import each, free_tree_later, parts, yield_point
+from shardforge.storage.spill import SpillSpace
+from shardforge.txn.hidden import Before, HiddenWrites
+from shardforge.txn.undo_log import Undo, UndoLog
 
 WRITE_BYTES: Final = 850
 """About what a write takes besides its key and value: its place, its lock, its part of the commit (measured: 900)."""
@@ -33,14 +35,10 @@ GRANT_BYTES: Final = 1 << 20
 """A buffer takes this much memory at a time, beyond what it needs."""
 
 
-Before: TypeAlias = tuple[bool | None, bytes | None]
-"""Whether a key had been written, and what. None: not in memory, but it may have been an intent."""
-
-
 class WriteMemory:
     """The memory of all transactions of a node."""
 
-    __slots__ = ("_locks_max", "limit", "stream_size", "used")
+    __slots__ = ("_locks_max", "limit", "spill", "stream_size", "used")
 
     def __init__(self, limit: int, stream_size: int = STREAM_SIZE, locks_max: int = 0) -> None:
         """`limit`: bytes for all; `stream_size`: with more a transaction is large; `locks_max` 0: by the memory."""
@@ -48,6 +46,8 @@ class WriteMemory:
         self.limit = limit
         self.stream_size = stream_size
         self.used = 0
+        self.spill = SpillSpace()
+        """Where the values go that streamed writes have replaced."""
 
     @property
     def locks_max(self) -> int:
@@ -81,10 +81,10 @@ class WriteBuffer:
         "_memory",
         "_ordered",
         "_size",
-        "_undo",
         "_views",
         "changes",
         "hidden",
+        "undo",
         "values",
     )
 
@@ -92,12 +92,11 @@ class WriteBuffer:
         self.values: KeyTable[bytes | None] = KeyTable()
         self.changes = 0
         """How often they have changed."""
-        self.hidden: KeyTable[Before] | None = None
-        """The earlier values of the keys whose writes the running statement does not see, as it had begun before them.
-        """
-        self._around: list[KeyTable[Before]] = []
+        self.hidden: HiddenWrites | None = None
+        """The writes that the running statement does not see."""
+        self._around: list[HiddenWrites] = []
         """The hidden writes of the statements around it, whose functions it is a part of."""
-        self._views: list[KeyTable[Before]] = []
+        self._views: list[HiddenWrites] = []
         """The hidden writes of the open cursors."""
         self._memory = memory
         self._size = 0
@@ -105,7 +104,7 @@ class WriteBuffer:
         """The bytes of the largest value, if it is one of many."""
         self._kept = 0
         self._granted = FREE_BYTES
-        self._undo: list[tuple[bytes, bool, bytes | None]] | None = None
+        self.undo: UndoLog | None = None
         self._ordered: SortedList | None = None
 
     def set(self, key: bytes, value: bytes | None) -> None:
@@ -114,7 +113,7 @@ class WriteBuffer:
         size = 0 if value is None else len(value)
         known = key in values
         before = values[key] if known else None
-        if self._undo is not None or not known:
+        if self.undo is not None or not known:
             size += WRITE_BYTES + len(key)
         else:
             size -= 0 if before is None else len(before)
@@ -122,8 +121,8 @@ class WriteBuffer:
         if size > self._granted and self._grant(size) and value is not None and len(value) > self._largest:
             self._largest = len(value)
         self._size = size
-        if self._undo is not None:
-            self._undo.append((key, known, before))
+        if self.undo is not None:
+            self.undo.recent.append((key, known, before))
         if self._ordered is not None and not known:
             self._ordered.add(key)
         if self._around or self._views or self.hidden is not None:
@@ -145,7 +144,7 @@ class WriteBuffer:
             self._largest = largest
         values = self.values
         hides = bool(self._around or self._views) or self.hidden is not None
-        if hides or self._undo is not None or self._ordered is not None or values.has_any([key for key, _ in writes]):
+        if hides or self.undo is not None or self._ordered is not None or values.has_any([key for key, _ in writes]):
             for key, value in writes:
                 self.set(key, value)
             return
@@ -164,7 +163,7 @@ class WriteBuffer:
 
     def keep_only(self, count: int) -> None:
         """So many keys are left of those without a value here, and those that statements must not see."""
-        kept = min(self._kept, (count + sum(map(len, self.all_hidden()))) * STREAMED_BYTES)
+        kept = min(self._kept, (count + sum(len(one.recent) for one in self.all_hidden())) * STREAMED_BYTES)
         self._size -= self._kept - kept
         self._kept = kept
         self._give_spare()
@@ -180,11 +179,11 @@ class WriteBuffer:
 
     @property
     def large(self) -> bool:
-        """Whether the writes here are so many that they should become intents, and no savepoint may want them back.
+        """Whether the writes here are so many that they should become intents.
 
         One value, however large, is written once by COMMIT, and twice as an intent.
         """
-        return self._size - self._kept - self._largest > self._memory.stream_size and self._undo is None
+        return self._size - self._kept - self._largest > self._memory.stream_size
 
     def became_intents(self, writes: Sequence[tuple[bytes, bytes | None]], new: Sequence[bytes]) -> None:
         """Drop writes that have become intents. None of the `new` keys was an intent before."""
@@ -210,30 +209,39 @@ class WriteBuffer:
 
     def position(self) -> int:
         """A point to come back to; the undo log is kept from the first one on."""
-        if self._undo is None:
-            self._undo = Pile()
-        return len(self._undo)
+        if self.undo is None:
+            self.undo = UndoLog()
+        return self.undo.spilled + len(self.undo.recent)
 
     def undo_to(self, position: int) -> None:
-        """Take back every write made after `position`."""
-        undo = self._undo or []
-        while len(undo) > position:
+        """Take back the writes made after `position`, as far as they are not streamed."""
+        undo = self.undo
+        assert undo is not None, "a position was given"
+        while len(undo.recent) > max(0, position - undo.spilled):
             yield_point()
-            key, existed, value = undo.pop()
-            self.changes += 1
+            key, existed, value = undo.recent.pop()
             self._size -= WRITE_BYTES + len(key) + len(self.values[key] or b"")  # as `set` has counted it
-            if existed:
-                self.values[key] = value
-            else:
-                del self.values[key]
-                if self._ordered is not None:
-                    self._ordered.remove(key)
+            self._set_back(key, existed, value)
         self._largest = min(self._largest, self._size)
         self._give_spare()
 
-    def forget_undo(self) -> None:
-        """No point to come back to is left."""
-        self._undo = None
+    def restore(self, entry: Undo) -> None:
+        """Carry out a spilled entry of the undo log. An earlier value comes back here. Raises QueryError 53200."""
+        key, existed, value = entry
+        if existed:
+            size = self._size + WRITE_BYTES + len(key) + len(value or b"")
+            self._grant(size)
+            self._size = size
+        self._set_back(key, existed, value)
+
+    def _set_back(self, key: bytes, existed: bool, value: bytes | None) -> None:
+        self.changes += 1
+        if self._ordered is not None and existed != (key in self.values):
+            (self._ordered.add if existed else self._ordered.remove)(key)
+        if existed:
+            self.values[key] = value
+        else:
+            self.values.pop(key)
 
     def in_span(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes | None]]:
         """The writes on keys of [start, end) that the statement sees, in order. None is made until all are read."""
@@ -254,48 +262,44 @@ class WriteBuffer:
 
     def seen(self, key: bytes) -> Before:
         """The write to `key` that the running statement sees."""
-        hidden = self.hidden
-        if hidden and key in hidden:
-            return hidden[key]
+        before = None if self.hidden is None else self.hidden.get(key)
+        if before is not None:
+            return before
         return (True, self.values[key]) if key in self.values else (None, None)
 
     def seen_intents(self, intents: dict[bytes, bytes | None]) -> None:
         """Take back in `intents` what the statement that runs now does not see of them."""
         hidden = self.hidden
         if hidden:
-            for key in [key for key in intents if key in hidden]:
-                existed, value = hidden[key]
+            for key in list(intents):
+                existed, value = hidden.get(key) or (None, None)
                 if existed:
                     intents[key] = value
                 elif existed is not None:
                     del intents[key]
 
-    def all_hidden(self) -> list[KeyTable[Before]]:
+    def all_hidden(self) -> list[HiddenWrites]:
         """`hidden` of the statement that runs now, of those around it and of cursors, where these hide anything."""
         return [hidden for hidden in (*self._around, *self._views, self.hidden) if hidden]
 
-    def open_view(self) -> KeyTable[Before]:
+    def open_view(self) -> HiddenWrites:
         """A table for `hidden` that notes all writes from now on, until `close_view`."""
-        view: KeyTable[Before] = KeyTable()
-        if self.hidden:
-            for key, before in self.hidden.items():
-                yield_point()
-                view[key] = before
+        view = HiddenWrites() if self.hidden is None else self.hidden  # it sees what the running statement sees
         self._views.append(view)
         return view
 
-    def close_view(self, view: KeyTable[Before]) -> None:
+    def close_view(self, view: HiddenWrites) -> None:
         """Forget a view that nobody reads by any more."""
-        self._views = [other for other in self._views if other is not view]
+        self._views.remove(view)
 
     def hide(self) -> None:
         """Hide later writes from the running statement. The statements of its functions see them."""
         if self.hidden is None:
-            self.hidden = KeyTable()
+            self.hidden = HiddenWrites()
 
     def enter(self) -> None:
         """Statements inside the current one begin. Each sees all that was written before it."""
-        self._around.append(KeyTable() if self.hidden is None else self.hidden)
+        self._around.append(HiddenWrites() if self.hidden is None else self.hidden)
         self.hidden = None
 
     @property
@@ -310,15 +314,14 @@ class WriteBuffer:
     def _remember(self, key: bytes) -> None:
         before: Before = (True, self.values[key]) if key in self.values else (None, None)
         for hidden in chain(self._around, self._views):
-            if key not in hidden:
-                hidden[key] = before
-        if self.hidden is not None and key not in self.hidden:
-            self.hidden[key] = before
+            hidden.note(key, before)
+        if self.hidden is not None:
+            self.hidden.note(key, before)
 
     def forget(self) -> None:
         """The transaction has ended: its memory is others'."""
         self._memory.give(self._granted - FREE_BYTES)
-        self._granted = FREE_BYTES
+        self._granted, self.hidden = FREE_BYTES, None
         self._forget_order()
 
 

@@ -204,12 +204,12 @@ async def test_savepoints_take_back_writes_and_locks(store: LoneStore):
     transaction.delete(A)
     transaction.release(inner)
     assert await transaction.get(A) is None
-    transaction.rollback_to(outer)
+    await transaction.rollback_to(outer)
     assert await transaction.get(A) == b"1"
     assert [row.granted for row in await lock(other, B, policy=WaitPolicy.ERROR)] == [True]
     await other.rollback()
     transaction.put(A, b"3")
-    transaction.rollback_to(outer)
+    await transaction.rollback_to(outer)
     await transaction.commit()
     assert await store.coordinator.read_latest(A) == b"1"
     assert await store.coordinator.read_latest(B) is None
@@ -221,7 +221,7 @@ async def test_rollback_to_a_savepoint_gives_back_a_stronger_lock(store: LoneSto
     await lock(transaction, A, strength=LockStrength.SHARE)
     point = transaction.savepoint()
     await lock(transaction, A)
-    transaction.rollback_to(point)
+    await transaction.rollback_to(point)
     rows = await lock(other, A, strength=LockStrength.SHARE, policy=WaitPolicy.ERROR)
     assert rows[0].granted
     await transaction.rollback()

@@ -102,7 +102,7 @@ async def given_back(memory: WriteMemory) -> None:
             await asyncio.sleep(0)
 
 
-async def test_a_statement_that_writes_too_much_under_a_savepoint_fails_and_others_go_on() -> None:
+async def test_a_statement_whose_writes_cannot_leave_memory_fails_and_others_go_on() -> None:
     small = replace(MEMORY, sql=replace(MEMORY.sql, transaction_memory=16 * MIB))
     async with running_node(small) as node:
         session = session_of(node)
@@ -112,6 +112,7 @@ async def test_a_statement_that_writes_too_much_under_a_savepoint_fails_and_othe
         await given_back(memory)
         await run(session, "BEGIN")
         await run(session, "SAVEPOINT s")
+        memory.spill.lacks_space = lambda: True
         with pytest.raises(DatabaseError) as caught:
             await run(session, "INSERT INTO t SELECT g, 'x' FROM generate_series(5001, 90000) g")
         assert caught.value.sqlstate == "53200"

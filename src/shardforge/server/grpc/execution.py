@@ -338,9 +338,7 @@ class _Run:
         milliseconds = session.settings.statement_timeout_ms if interruptible else 0
         timer = None
         if milliseconds:
-            reason = QueryError("canceling statement due to statement timeout", "57014")
-            loop = asyncio.get_running_loop()
-            timer = loop.call_later(milliseconds / 1000, self._call.interrupt, reason)
+            timer = asyncio.get_running_loop().call_later(milliseconds / 1000, self._time_out)
         try:
             return await work()
         except RecursionError:
@@ -352,6 +350,10 @@ class _Run:
         finally:
             if timer is not None:
                 timer.cancel()
+
+    def _time_out(self) -> None:
+        if not self._session.savepoints.rolls_back:
+            self._call.interrupt(QueryError("canceling statement due to statement timeout", "57014"))
 
     async def _failed(self, error: DatabaseError) -> DatabaseError:
         session = self._session

@@ -92,7 +92,7 @@ class Conversation:
         """The error that has cancelled the session during that pause: the next statement before Sync fails with it."""
         self.ending = False
         self._timeout: asyncio.TimerHandle | None = None
-        self.timer = StatementTimer(connection.loop, connection.interrupt)
+        self.timer = StatementTimer(connection.loop, self._time_out)
         self.kind = "other"
         self.began = 0.0
         """The kind of the present statement and its beginning, for the log."""
@@ -437,6 +437,10 @@ class Conversation:
                 await self._carry_out(SYNC, b"")
 
         return again
+
+    def _time_out(self, reason: QueryError) -> None:
+        if not self.session.savepoints.rolls_back:
+            self._connection.interrupt(reason)
 
     def _start_timer(self) -> None:
         """The statement's clock takes the place of the idle one."""

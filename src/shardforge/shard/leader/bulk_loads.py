@@ -20,7 +20,7 @@ from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import settle
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
-from shardforge.shard.command import Clear, Command, Ingest, Link, Outcome, Piece, Prepare, PrepareFile
+from shardforge.shard.command import Clear, Command, Ingest, Link, Outcome, Piece, Prepare, PrepareFile, Resolve
 from shardforge.shard.leader.endings import STEP
 from shardforge.shard.leader.key_spans import PLACE_BYTES
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
@@ -64,11 +64,14 @@ async def stream(leader: Leader, call: Stream) -> Granted:
     """Replicate intents, once no other transaction may commit their keys. A late copy is refused by its step."""
     txn, keys = call.txn, [key for key, _ in call.writes]
     holder = leader.holder(txn)
+    holder.step = max(holder.step, call.step)
     await load_admitted(leader, txn)
+    if holder.stream_step < call.step:  # a cancelled call may still be sending the fragments of a large value
+        await leader.idle(txn)
     await way_cleared(leader, holder, [*keys, *call.loaded], resolved=True)
     if call.step < holder.step or txn in leader.pending.commits:
         raise lost_locks()
-    holder.step, leader.streams[txn], lock_epoch = call.step, holder, leader.lock_epoch
+    holder.stream_step, leader.streams[txn], lock_epoch = call.step, holder, leader.lock_epoch
     if holder.streamed is None:
         holder.streamed = KeyTable()
     if call.loaded:
@@ -81,6 +84,12 @@ async def stream(leader: Leader, call: Stream) -> Granted:
         await _logged(
             leader, Prepare(txn, Timestamp(0), leader.oracle.last, leader.term, call.anchor, call.writes), holder
         )
+    if call.retracted:
+        await _logged(leader, Resolve(txn, Timestamp(0), call.retracted), holder)
+        # A copy of the call must not forget the keys of a later step, nor change them under `Finish`.
+        if holder.stream_step == call.step and leader.holders.get(txn) is holder:
+            for key in call.retracted:
+                holder.streamed.pop(key)
     return Granted(lock_epoch, ())
 
 

@@ -80,6 +80,8 @@ class Holder:
         self.written: KeySpans | None = None
         """Where those of its early intents lie that `streamed` has forgotten."""
         self.streamed_bytes = 0
+        self.stream_step = 0
+        """The step of the last `Stream` that was let through."""
         self.loaded: KeyTable[None] | None = None
         """The keys of its rows that come in files."""
         self.linked: tuple[bytes, ...] = ()

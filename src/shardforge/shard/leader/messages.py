@@ -511,6 +511,8 @@ class Stream(TxnCall[Granted], frozen=True, tag=20):
     anchor: bytes
     writes: Sequence[KeyValue]
     loaded: Sequence[bytes] = ()
+    retracted: Sequence[bytes] = ()
+    """Keys whose intents go, for ROLLBACK TO. It is new in version 0.4."""
 
 
 class UndoPrewrite(TxnCall[Done], frozen=True, tag=52):

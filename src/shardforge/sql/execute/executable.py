@@ -168,7 +168,7 @@ class Executable:
                 except Restart:
                     run.transaction.begin_statement()
                     if precautions.undoes:
-                        context.session.savepoints.undo_keeping_locks(ATTEMPT)
+                        await context.session.savepoints.undo_keeping_locks(ATTEMPT)
                     else:
                         begun = run.memo.get(BEGUN)
                     if choices is not None:

@@ -95,7 +95,11 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
         signal, error = await _attempt(frame, statement.body)
         if error is not None:
             status = host.status
-            await host.savepoints.rollback_to(PART)
+            try:
+                await host.savepoints.rollback_to(PART)
+            except DatabaseError:
+                host.savepoints.release(PART)  # a block around this one has to find its own savepoint by that name
+                raise
             host.status = status
         host.savepoints.release(PART)
     finally:

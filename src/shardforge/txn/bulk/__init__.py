@@ -1,6 +1,6 @@
 """This package carries writes that are too large for one log entry, or for memory.
 
-`streamed` writes a large transaction's rows as intents long before its COMMIT.
+`streaming` writes a large transaction's rows as intents long before its COMMIT, and `streamed` knows these intents.
 `loaded` holds the rows of a large COPY, which become sorted files; `ingest` links such files into the
 shards, and `pieces` sends them through the logs.
 

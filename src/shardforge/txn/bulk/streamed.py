@@ -3,8 +3,7 @@
     written in memory -> more than `sql.transaction_stream_size` -> Stream to each shard -> COMMIT prewrites them all
 
 Nobody sees them before they are prewritten, and the row locks keep writers away. The transaction itself reads them back
-from the leaders. They outlive a leader as its locks do, by the reclaim. With a savepoint set nothing is streamed
-before COMMIT, as it may be wanted back.
+from the leaders. They outlive a leader as its locks do, by the reclaim.
 """
 
 from __future__ import annotations
@@ -18,10 +17,9 @@ from typing import TYPE_CHECKING, Final
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import each, parts, takes_long
+from shardforge.scheduler.yielding import each, takes_long
 from shardforge.shard.client import Shard, ShardClient, ask_all
 from shardforge.shard.command import KeyValue
-from shardforge.shard.descriptor import META_START
 from shardforge.shard.leader.key_spans import KeySpans
 from shardforge.shard.leader.messages import NO_LOCKS, Intents, IntentsIn, IntentsOn, MovedError, Stream
 from shardforge.shard.weights import chunks
@@ -84,8 +82,24 @@ class Streamed:
                     if not await self.send(transaction, shard, some):
                         writes.extend(chain.from_iterable(some))
 
+    async def retract(self, transaction: Transaction, keys: Sequence[bytes]) -> None:
+        """Remove the intents that it may have on a few keys. Raises as `add`."""
+        left = keys
+        while left:
+            shard = self._client.router.shard_of(left[0])
+            span = shard.descriptor.span
+            if await self.send(transaction, shard, [()], retracted=[key for key in left if key in span]):
+                left = [key for key in left if key not in span]
+        for key in keys:
+            self.keys.pop(key)
+
     async def send(
-        self, transaction: Transaction, shard: Shard, pieces: Sequence[Sequence[KeyValue]], loaded: Sequence[bytes] = ()
+        self,
+        transaction: Transaction,
+        shard: Shard,
+        pieces: Sequence[Sequence[KeyValue]],
+        loaded: Sequence[bytes] = (),
+        retracted: Sequence[bytes] = (),
     ) -> bool:
         """Stream pieces to a shard at once. False: it has another leader by now."""
         locks = transaction.row_locks
@@ -93,7 +107,8 @@ class Streamed:
         locks.enter(transaction, shard)
         self.shards[shard], step = NO_LOCKS, locks.next_step()
         locks.abandoned = True  # the statement may be cancelled amid this
-        answers = await ask_all([(shard, Stream(transaction.id, step, self.anchor, piece, loaded)) for piece in pieces])
+        calls = [(shard, Stream(transaction.id, step, self.anchor, piece, loaded, retracted)) for piece in pieces]
+        answers = await ask_all(calls)
         for granted in answers:
             if granted is not None:
                 locks.enter(transaction, shard, granted.lock_epoch)
@@ -145,33 +160,3 @@ async def load(coordinator: Coordinator, transaction: Transaction, keys: Sequenc
     for shard in dict.fromkeys(map(router.shard_of, keys[:1] if one else keys)):
         if shard not in streamed.shards:
             await streamed.send(transaction, shard, [()])  # it is not split from now on
-
-
-async def stream(coordinator: Coordinator, transaction: Transaction, *, everything: bool = False) -> None:
-    """Let what the transaction has written so far be intents; its rows of the catalog only with `everything`.
-
-    Raises as `Streamed.add`: the transaction is to be rolled back then.
-    """
-    writes: list[KeyValue] = Pile()
-    for some in transaction.writes.values.parts():
-        writes.extend(write for write in each(some.items()) if everything or write[0] < META_START)
-    if not writes:
-        return
-    streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.client, writes[0][0])
-    if everything:  # nothing is read any more
-        await streamed.add(transaction, writes)
-        return
-    for hidden in transaction.writes.all_hidden():
-        # Statements under way go on seeing what they saw: the intent that is about to be replaced, or none.
-        for part in parts(writes):
-            keys = [key for key, _ in part if key in hidden and hidden[key][0] is None]
-            values = await streamed.values(transaction, keys)
-            for key in keys:
-                hidden[key] = key in values, values.get(key)
-    new: list[bytes] = Pile()
-    for key, value in each(writes):
-        if key not in streamed.keys:
-            new.append(key)
-        streamed.keys[key] = value is not None
-    await streamed.add(transaction, writes)
-    transaction.writes.became_intents(writes, new)

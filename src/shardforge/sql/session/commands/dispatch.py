@@ -181,7 +181,11 @@ async def _within(session: Session, node: Node, kind: str) -> Outcome:
         if kind == "TRANS_STMT_RELEASE":
             session.savepoints.release(name)
             return Outcome("RELEASE")
-        await session.savepoints.rollback_to(name)
+        session.savepoints.rolls_back = True
+        try:
+            await session.savepoints.rollback_to(name)
+        finally:
+            session.savepoints.rolls_back = False
         return Outcome("ROLLBACK")
     if kind != "TRANS_STMT_PREPARE":
         if session.in_block:

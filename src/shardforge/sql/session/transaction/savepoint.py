@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardforge.errors import TransactionError
-from shardforge.scheduler.yielding import run_preemptible
+from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import DeferralMark
 from shardforge.sql.session.advisory import SessionLocks
@@ -42,6 +42,8 @@ class Savepoints:
         self._advisory = advisory
         self._large_objects = large_objects
         self._all: list[Savepoint] = []
+        self.rolls_back = False
+        """Whether the client's ROLLBACK TO is running. It may take long here, and no program expects it to time out."""
 
     def __bool__(self) -> bool:
         return bool(self._all)
@@ -89,7 +91,9 @@ class Savepoints:
 
     async def fail(self) -> None:
         """A statement has failed: nobody waits any longer for what has been locked since the last savepoint."""
-        await self._rollback_to(len(self._all) - 1)
+        # Removing intents takes long and may fail, so that is left to ROLLBACK TO.
+        if not self._session.transaction().has_streamed_since(self._all[-1].mark):
+            await self._rollback_to(len(self._all) - 1)
 
     async def _rollback_to(self, offset: int) -> None:
         """Undo what has been done since, and close the cursors made since."""
@@ -97,7 +101,7 @@ class Savepoints:
         transaction = session.open_transaction
         assert transaction is not None, "a savepoint begins one"
         del self._all[offset + 1 :]
-        await run_preemptible(transaction.rollback_to, savepoint.mark)  # if it is cancelled, the block fails
+        await preemptible(transaction.rollback_to(savepoint.mark))  # if it is cancelled, the block fails
         self._restore(savepoint)
         self._large_objects.close_since(savepoint.large_objects)
         session.instance.catalog.locks.release_since(session.lock_owner, savepoint.tables)
@@ -109,10 +113,10 @@ class Savepoints:
             await cursor.close()
         await given_back(session)
 
-    def undo_keeping_locks(self, name: str) -> None:
+    async def undo_keeping_locks(self, name: str) -> None:
         """Undo what has been done since, for a statement that begins again. The locks stay, so that it ends."""
         savepoint = self._all[self._find(name)]
-        self._session.transaction().undo_writes(savepoint.mark)
+        await preemptible(self._session.transaction().undo_writes(savepoint.mark))
         self._restore(savepoint)
 
     def _restore(self, savepoint: Savepoint) -> None:

@@ -1,0 +1,112 @@
+"""Writes leave a large transaction's memory as intents, and ROLLBACK TO takes them back.
+
+A key has one intent, which its next write replaces. So what a savepoint or a running statement may still want of it
+goes to a temporary file first.
+Invariant: a write leaves the buffer only when its leader has confirmed it. The buffer covers an intent in doubt until
+then, so a transaction can go on from a savepoint after a statement has failed or was cancelled amid any of this.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import each, takes_long, yield_point
+from shardforge.shard.command import KeyValue
+from shardforge.shard.descriptor import META_START
+from shardforge.storage.spill import SpillSpace
+from shardforge.txn.bulk.streamed import Streamed
+from shardforge.txn.hidden import HiddenWrites
+from shardforge.txn.undo_log import UndoLog
+from shardforge.versions import ClusterVersion
+
+if TYPE_CHECKING:
+    from shardforge.txn.coordinator import Coordinator
+    from shardforge.txn.transaction import Transaction
+
+KEYS_A_STEP: Final = 250
+"""The earlier values of so many keys are in memory at once."""
+
+
+async def stream(coordinator: Coordinator, transaction: Transaction, *, everything: bool = False) -> None:
+    """Let what the transaction has written so far be intents; its rows of the catalog only with `everything`.
+
+    Raises as `Streamed.add`, and as a temporary file does.
+    """
+    undo, space = None if everything else transaction.writes.undo, coordinator.memory.spill
+    if undo is not None and (space.lacks_space() or not coordinator.client.host.gate.allows(ClusterVersion.V0_4)):
+        return
+    writes: list[KeyValue] = Pile()
+    for some in transaction.writes.values.parts():
+        writes.extend(write for write in each(some.items()) if everything or write[0] < META_START)
+    if not writes:
+        return
+    takes_long()
+    for hidden in () if everything else transaction.writes.all_hidden():
+        await _spill_hidden(transaction, hidden, space)
+    if undo is not None:
+        await _spill_undo(transaction, undo, space)
+    streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.client, writes[0][0])
+    if everything:  # nothing is read any more
+        await streamed.add(transaction, writes)
+        return
+    new: list[bytes] = Pile()
+    for key, value in each(writes):
+        if key not in streamed.keys:
+            new.append(key)
+        streamed.keys[key] = value is not None
+    await streamed.add(transaction, writes)
+    transaction.writes.became_intents(writes, new)
+
+
+async def _spill_hidden(transaction: Transaction, hidden: HiddenWrites, space: SpillSpace) -> None:
+    """Let a statement go on seeing what it saw: the intents that are about to be replaced, or none."""
+    recent = hidden.recent
+    keys: list[bytes] = Pile(each(recent))
+    for first in range(0, len(keys), KEYS_A_STEP):
+        some = keys[first : first + KEYS_A_STEP]
+        unknown = [key for key in some if recent[key][0] is None]
+        intents = await transaction.intents_on(unknown)
+        for key in unknown:
+            recent[key] = key in intents, intents.get(key)
+        if not space.lacks_space():  # a DELETE has to go on when the disk is full
+            hidden.spill(some, space)
+        yield_point()
+
+
+async def _spill_undo(transaction: Transaction, undo: UndoLog, space: SpillSpace) -> None:
+    """Move the recent entries to the file, all or none, with the intents that their writes are about to replace."""
+    assert transaction.savepoints is not None, "there is an undo log"
+    pieces = []
+    first_writes: KeyTable[int] = KeyTable()
+    for first in range(0, len(undo.recent), KEYS_A_STEP):
+        some = undo.recent[first : first + KEYS_A_STEP]
+        intents = await transaction.intents_on([key for key, existed, _ in some if not existed])
+        entries = [(key, True, old) if had else (key, key in intents, intents.get(key)) for key, had, old in some]
+        for position, (key, existed, _) in enumerate(entries, undo.spilled + first):
+            if not existed and key in transaction.locks:
+                first_writes[key] = position
+        pieces.append(undo.write(first, entries, space))
+        yield_point()
+    transaction.savepoints.note_first_writes(first_writes)
+    undo.forget_recent(pieces)
+
+
+async def undo_streamed(transaction: Transaction, position: int) -> None:
+    """Take back the spilled entries of the undo log from a position on, when no recent one is left. It yields.
+
+    Raises as `stream`. Nothing may be read or committed then before it is repeated, for this position or a lower one.
+    """
+    writes, undo, streamed = transaction.writes, transaction.writes.undo, transaction.streamed
+    assert undo is not None, "there is a savepoint"
+    assert streamed is not None, "entries are spilled"
+    while undo.spilled > position:
+        entries = undo.last_spilled(position)
+        oldest = {entry[0]: entry for entry in reversed(entries)}.values()
+        await streamed.retract(transaction, [key for key, existed, _ in oldest if not existed and key < META_START])
+        for entry in oldest:
+            writes.restore(entry)
+        undo.drop_spilled(len(entries))
+        await transaction.stream()
+        yield_point()
