@@ -107,7 +107,7 @@ class Incarnation:
         in_memory = config.storage.engine == "memory"
         directory = None if in_memory else Path(config.cluster.data_directory)
         spill = SpillSpace(directory, config.columns.spill_size, host.lacks_space)
-        store.coordinator.memory.spill = spill
+        store.coordinator.memory.spill, store.coordinator.memory.budget = spill, budget
         workers = Workers(blocking, None if directory is None else directory / "bulk", budget)
         instance = Instance(
             live=live,

@@ -1,7 +1,7 @@
 """The one budget of a process's memory, and who has how much of it.
 
 Caches, transactions, columns, vectors and workers each have a limit of their own. Statements get what these leave,
-because a statement can go on with temporary files, or wait.
+because a statement can go on with temporary files, or wait. Large transactions stream sooner where little is left.
 """
 
 from __future__ import annotations
@@ -36,6 +36,11 @@ class Budget:
     def room(self) -> int:
         """The bytes that statements may still take."""
         return max(self.free, self.limit // LEAST_PART - self.statements)
+
+    def room_beside_statements(self, used: int) -> int:
+        """The bytes that a user with so many should take at most. Statements give way to it, down to their eighth."""
+        least = self.limit // LEAST_PART
+        return max(self.free + self.statements - least, least - used)
 
     def usage(self) -> dict[str, int]:
         """The bytes of every user."""

@@ -493,8 +493,8 @@ class Transaction(Reader):
                 await self._escalate()
 
     def _is_escalation_due(self) -> bool:
-        locks, most = self.row_locks, self._coordinator.memory.locks_max
-        if len(locks.held) - locks.unescalated < most and (self.streamed is None or len(self.streamed.keys) < most):
+        locks, streamed = self.row_locks, 0 if self.streamed is None else len(self.streamed.keys)
+        if not self._coordinator.memory.are_many(max(len(locks.held) - locks.unescalated, streamed)):
             return False
         return not locks.has_ahead and self._coordinator.client.host.gate.allows(ClusterVersion.V0_4)
 
@@ -504,7 +504,7 @@ class Transaction(Reader):
     @property
     def may_load(self) -> bool:
         """Whether there is room for more keys of `load`. No span can stand for these, because they have no intents."""
-        return self.streamed is None or len(self.streamed.loaded) < self._coordinator.memory.locks_max
+        return self.streamed is None or not self._coordinator.memory.are_many(len(self.streamed.loaded))
 
     def _may_be_intent(self, key: bytes) -> bool:
         return self.streamed is not None and self.streamed.may_have(key)

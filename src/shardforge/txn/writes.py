@@ -13,6 +13,7 @@ from typing import Final
 from sortedcontainers import SortedList
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
 from shardforge.scheduler.yielding import each, free_tree_later, parts, yield_point
@@ -26,6 +27,8 @@ STREAMED_BYTES: Final = 300
 """About what one takes besides its key once it is an intent: its place, its lock, its part of the commit (measured)."""
 STREAM_SIZE: Final = 32 << 20
 """Beyond so many bytes, writes become intents. It is the default of `sql.transaction_stream_size`."""
+STREAM_PART: Final = 4
+"""They do so too when they take a quarter of the memory that is left."""
 LOCKS_PART: Final = 8
 """One transaction's keys may take an eighth of the memory that is left."""
 LOCKS_MIN: Final = 10_000
@@ -38,7 +41,7 @@ GRANT_BYTES: Final = 1 << 20
 class WriteMemory:
     """The memory of all transactions of a node."""
 
-    __slots__ = ("_locks_max", "limit", "spill", "stream_size", "used")
+    __slots__ = ("_locks_max", "budget", "limit", "spill", "stream_size", "used")
 
     def __init__(self, limit: int, stream_size: int = STREAM_SIZE, locks_max: int = 0) -> None:
         """`limit`: bytes for all; `stream_size`: with more a transaction is large; `locks_max` 0: by the memory."""
@@ -46,13 +49,27 @@ class WriteMemory:
         self.limit = limit
         self.stream_size = stream_size
         self.used = 0
+        self.budget = Budget()
         self.spill = SpillSpace()
         """Where the values go that streamed writes have replaced."""
 
     @property
+    def room(self) -> int:
+        """The bytes that are left for transactions, by their own limit and by the node's."""
+        return min(self.limit - self.used, self.budget.room_beside_statements(self.used))
+
+    def is_large(self, size: int) -> bool:
+        """Whether a transaction is to stream so many bytes of writes. Where memory is short, it does so sooner."""
+        return size > self.stream_size or (size > GRANT_BYTES and size > self.room // STREAM_PART)
+
+    @property
     def locks_max(self) -> int:
         """So many keys may a transaction remember now. Many large ones at once each get fewer."""
-        return self._locks_max or max(LOCKS_MIN, (self.limit - self.used) // LOCKS_PART // STREAMED_BYTES)
+        return self._locks_max or max(LOCKS_MIN, self.room // LOCKS_PART // STREAMED_BYTES)
+
+    def are_many(self, keys: int) -> bool:
+        """Whether a transaction is to forget so many keys."""
+        return keys >= (self._locks_max or LOCKS_MIN) and keys >= self.locks_max
 
     def take(self, size: int) -> None:
         """Have so many bytes more. Raises QueryError 53200 when there are not as many."""
@@ -183,7 +200,7 @@ class WriteBuffer:
 
         One value, however large, is written once by COMMIT, and twice as an intent.
         """
-        return self._size - self._kept - self._largest > self._memory.stream_size
+        return self._memory.is_large(self._size - self._kept - self._largest)
 
     def became_intents(self, writes: Sequence[tuple[bytes, bytes | None]], new: Sequence[bytes]) -> None:
         """Drop writes that have become intents. None of the `new` keys was an intent before."""

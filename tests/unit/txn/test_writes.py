@@ -11,6 +11,7 @@ import pytest
 from shardforge.config.memory import apportioned
 from shardforge.config.resources import memory_bytes
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.budget import Budget
 from shardforge.txn.writes import FREE_BYTES, GRANT_BYTES, WRITE_BYTES, WriteBuffer, WriteMemory
 from tests.inprocess import MEMORY, run, running_node, session_of
 
@@ -93,6 +94,20 @@ def test_large_values_count_whole_and_what_is_written_again_counts_once() -> Non
     buffer.position()  # what a savepoint may bring back is kept
     buffer.set(b"other", bytes(30 * GRANT_BYTES))
     assert memory.used > before
+
+
+@pytest.mark.parametrize(("columns", "most"), [(0, 128), (200, 48)])
+def test_many_large_transactions_stream_before_memory_runs_out(columns: int, most: int) -> None:
+    memory = WriteMemory(128 * MIB)
+    memory.budget = Budget(256 * MIB)
+    memory.budget.users = {"columns": lambda: columns * MIB, "transactions": lambda: memory.used}
+    buffers, value = [WriteBuffer(memory) for _ in range(20)], bytes(100_000)
+    for row in range(400):
+        for buffer in buffers:
+            buffer.set(b"%d" % row, value)
+            if buffer.large:
+                buffer.became_intents(list(buffer.values.items()), [])
+            assert memory.used < most * MIB
 
 
 async def given_back(memory: WriteMemory) -> None:
