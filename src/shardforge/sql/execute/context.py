@@ -11,14 +11,15 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequen
 from typing import Any, Protocol, TypeVar
 
 from shardforge.scheduler.budget import Budget
-from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import each, free_later, yield_point
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId, Query, Scan
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.execute.constraints.deferral import Deferral, Pending, referenced_by
+from shardforge.sql.execute.constraints.deferral import Deferral
+from shardforge.sql.execute.constraints.work_queue import Task, WorkQueue
 from shardforge.sql.execute.spilling.accounts import Account as Account
 from shardforge.sql.execute.spilling.accounts import Allowance
+from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.functions.context import EvalContext
 from shardforge.storage.spill import SpillSpace
@@ -40,10 +41,10 @@ PORTION_ROWS = 250
 """Rows that are changed between two pauses: some ten milliseconds, and a heartbeat is due every fifty."""
 
 
-def portions(changes: Sequence[T]) -> Iterator[Sequence[T]]:
+def portions(changes: Sequence[T], size: int = PORTION_ROWS) -> Iterator[Sequence[T]]:
     """The changes, so many at once that a node may be busy with them; then `Run.changed` is due."""
-    for start in range(0, len(changes), PORTION_ROWS):
-        yield changes[start : start + PORTION_ROWS]
+    for start in range(0, len(changes), size):
+        yield changes[start : start + size]
 
 
 class RowNumbers(Protocol):
@@ -133,6 +134,10 @@ class ExecContext:
         """An account with a `work_memory` of its own, for rows that outlive their statement. It has to be closed."""
         return Account(Allowance(self.work_memory, self.budget, self.spill))
 
+    def spools(self) -> Spools:
+        """A maker of long lists, which have a `work_memory` of their own."""
+        return Spools(self.work_memory, self.budget, self.spill)
+
     def virtual_context(self) -> VirtualContext:
         """The context from which catalog tables make their rows."""
         context: VirtualContext = self.session.virtual_context()
@@ -146,13 +151,14 @@ class ExecContext:
 
     async def check_deferred_now(self, *, everything: bool = False) -> None:
         """Do the work that is no longer deferred, or all of it. Triggers among it may bring about more."""
-        while due_now := self.deferral.take(everything=everything):
+        while (due := self.deferral.take(self, everything=everything)) is not None:
             run = Run(self, ())
             run.redefined = None if self.session is None else self.session.overlay
-            await run.work_off(due_now)
+            await run.work_off(due[0], due[1])
 
     def transaction_ended(self) -> None:
         """Forget the transaction and what was deferred in it."""
+        self.deferral.close()
         self.deferral = Deferral()
         self.running.clear()
         self.transaction = None
@@ -202,6 +208,7 @@ class Run:
     __slots__ = (
         "_account",
         "_allowance",
+        "_spools",
         "after",
         "ahead",
         "budget",
@@ -257,11 +264,12 @@ class Run:
         self.has_seen: Callable[[Run], None] | None = None
         """Told when there are more. Raises ManyRowsError, or may set another `seen_max`."""
         self._account: Account | None = None
-        self.written: KeyTable[None] | None = None
+        self._spools: Spools | None = None
+        self.written: KeySet | None = None
         """The keys that it has written, where WITH has changes: a later one of these leaves those rows alone."""
         self.failed: int | None = None
         """Which of the rows being inserted the error is about."""
-        self.after: list[Pending] = []
+        self.after: WorkQueue | None = None
         """Checks, actions of foreign keys and triggers that wait until the statement has made its changes."""
         self.in_after_work = False
         """Whether it has made them, and that work is being done."""
@@ -299,47 +307,68 @@ class Run:
             self._account = Account(self)
         return self._account
 
+    @property
+    def spools(self) -> Spools:
+        """The maker of the lists that grow with the rows that it changes."""
+        if self._spools is None:
+            self._spools = self.exec.spools()
+        return self._spools
+
+    def abandon(self) -> None:
+        """It has failed, or begins again: give back the memory and the files of its lists."""
+        if self._spools is not None:
+            self._spools.close()
+
+    def queue(self, task: Task, items: Sequence[Any], *, alone: bool = True) -> None:
+        """Have a task done for these items when the statement has made its changes. `alone`: see `WorkQueue.add`."""
+        if items:
+            if self.after is None:
+                self.after = WorkQueue(self.spools)
+            self.after.add(task, items, alone=alone)
+
     def put(self, key: bytes, value: bytes, *, blind: bool = False) -> None:
         """Write a key."""
         if self.written is not None:
-            self.written[key] = None
+            self.written.add(key)
         self.transaction.put(key, value, blind=blind)
 
     def put_all(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Write or delete keys that are locked, or that need no lock."""
         if self.written is not None:
-            self.written.set_all([key for key, _ in writes], None)
+            self.written.update([key for key, _ in writes])
         self.transaction.put_all(writes)
 
     def delete(self, key: bytes, *, blind: bool = False) -> None:
         """Delete a key."""
         if self.written is not None:
-            self.written[key] = None
+            self.written.add(key)
         self.transaction.delete(key, blind=blind)
 
     async def finish(self) -> None:
         """The end of the statement: its writes can be seen, and what waits for that is done until nothing is left."""
         self.transaction.writes.hidden = self.written = None
-        deferral = self.exec.deferral
-        while self.after:
-            queued, self.after = self.after, []
-            await self.work_off([pending for pending in each(queued) if not deferral.defers(pending)])
-            free_later(queued)
+        while (queued := self.after) is not None:
+            self.after = None
+            await self.work_off(queued, self.exec.deferral.keep_deferred(queued, self.exec))
 
-    async def work_off(self, queued: list[Pending]) -> None:
-        """Do work that has waited. Each part sees all that was written before it."""
+    async def work_off(self, queued: WorkQueue, tasks: set[Task]) -> None:
+        """Do the work of these tasks. Each part sees all that was written before it."""
+        if not tasks:
+            return
         transaction = self.transaction
         self.in_after_work = True
-        if queued and transaction.isolation is Isolation.READ_COMMITTED:
+        if transaction.isolation is Isolation.READ_COMMITTED:
             transaction.begin_statement()  # a view that is newer than the locks which led to this work
-        if queued and self.redefined is None and not self.exec.coordinator.is_alone:
-            await lock_referenced(transaction, referenced_by(queued))
-        for pending in each(queued):
-            transaction.writes.hidden = None
-            await pending.work(self)
-            yield_point()
+        if self.redefined is None and not self.exec.coordinator.is_alone:
+            await lock_referenced(transaction, queued.referenced(tasks))
+        try:
+            for pending in queued.pending(tasks):
+                transaction.writes.hidden = None
+                await pending.work(self)
+        except BaseException:
+            self.abandon()
+            raise
         transaction.writes.hidden = None
-        free_later(queued)
 
     def see(self, rows: int) -> None:
         """Count rows that were read of a table. Raises ManyRowsError, OverBudgetError."""

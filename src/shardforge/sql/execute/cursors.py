@@ -70,7 +70,7 @@ class Pace:
 class Listed(Cursor):
     """Rows that are there already, and then those of `rest`."""
 
-    def __init__(self, rows: list[Row], rest: Cursor | None = None) -> None:
+    def __init__(self, rows: Sequence[Row], rest: Cursor | None = None) -> None:
         self._rows = rows
         self._at = 0
         self._rest = rest
@@ -79,7 +79,7 @@ class Listed(Cursor):
         at = self._at
         if at < len(self._rows):
             self._at = at + BATCH_ROWS
-            return self._rows[at : at + BATCH_ROWS]
+            return list(self._rows[at : at + BATCH_ROWS])
         return None if self._rest is None else await self._rest.next(goal)
 
     def close(self) -> None:

@@ -16,7 +16,6 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import (
@@ -41,10 +40,11 @@ from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.instrument import Counters
 from shardforge.sql.execute.large import LargeQuery
 from shardforge.sql.execute.open_query import open_query
-from shardforge.sql.execute.operators.basic import Change
+from shardforge.sql.execute.operators.basic import Change, spooled
 from shardforge.sql.execute.operators.ctes import with_changes
 from shardforge.sql.execute.operators.locking import Choices, Restart
 from shardforge.sql.execute.precautions import precautions_for
+from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import Plan
 from shardforge.sql.plan.stored_rows import with_stored_rows
 from shardforge.storage.rows.packing import unpacked
@@ -61,7 +61,8 @@ class Rows:
     """The result of a statement: the number of rows returned or changed, and rows (RETURNING's for a change)."""
 
     count: int
-    rows: list[Row]
+    rows: Sequence[Row]
+    """Many rows of a change may lie in a file."""
 
 
 class Executable:
@@ -132,16 +133,22 @@ class Executable:
                 savepoints.release(ATTEMPT)
         else:
             run, result = await self._attempts(context, params, wanted, planning, begun)
-        if run is not None and (run.after or self._precautions.hides):
-            await run.finish()
+        if run is not None:
+            if run.after or self._precautions.hides:
+                await run.finish()
+            run.memo.clear()  # it may refer to the run, whose files would then wait for the collector
         return result
 
     async def _attempt(self, wanted: int, run: Run) -> Rows:
         root = self._root
-        if isinstance(root, Change):
-            count, rows = await root.change(run)
-            return Rows(count, rows)
-        rows = await (self._first_rows(wanted, run) if wanted > 0 else root.all_rows(run))
+        try:
+            if isinstance(root, Change):
+                count, rows = await root.change(run)
+                return Rows(count, rows)
+            rows = await (self._first_rows(wanted, run) if wanted > 0 else spooled(root.open(run), run))
+        except BaseException:
+            run.abandon()
+            raise
         return Rows(len(rows), rows)
 
     async def _attempts(
@@ -158,7 +165,7 @@ class Executable:
                 if precautions.hides:
                     run.transaction.writes.hide()
                 if precautions.changes_in_with:
-                    run.written = KeyTable()
+                    run.written = KeySet(run.spools)
                 if begun is not None:
                     run.memo[BEGUN] = begun
                 if choices is not None:

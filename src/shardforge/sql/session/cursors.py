@@ -259,14 +259,14 @@ async def once(rows: list[Row]) -> AsyncIterator[list[Row]]:
     yield rows
 
 
-def returned(tag: str, columns: tuple[OutputColumn, ...] | None, count: int, rows: list[Row]) -> Outcome:
+def returned(tag: str, columns: tuple[OutputColumn, ...] | None, count: int, rows: Sequence[Row]) -> Outcome:
     """The outcome of a change, and of many RETURNING rows so many at a time as can be sent between two pauses."""
     if columns is not None and len(rows) > BATCH_ROWS:
         return Outcome(tag, columns, batches=_in_batches(rows))
-    return Outcome(f"{tag} {count}", columns, rows=None if columns is None else rows)
+    return Outcome(f"{tag} {count}", columns, rows=None if columns is None else list(rows))
 
 
-async def _in_batches(rows: list[Row]) -> AsyncIterator[list[Row]]:
+async def _in_batches(rows: Sequence[Row]) -> AsyncIterator[list[Row]]:
     for batch in chunks(rows):
         yield batch
 

@@ -52,15 +52,12 @@ async def test_rows_wait_in_files_and_each_changes_once(table):
 
 
 @on_both
-async def test_unique_keys_are_swapped_all_at_once_or_not_at_all(table):
+async def test_unique_keys_are_swapped_between_the_first_rows_and_the_last(table):
     async with running_node() as node:
         session = await filled(node, table)
-        swaps = [f"UPDATE t SET {column} = {ROWS + 1} - id" for column in ("name", "id")]
-        for swap in swaps:
-            await run(session, swap)
         session.context().work_memory = MEMORY
-        for swap in swaps:
-            assert (await failure(session, swap)).sqlstate == "53200"
+        for column in ("name", "id"):
+            await run(session, f"UPDATE t SET {column} = {ROWS + 1} - id")
         assert await run(session, "SELECT count(*) FROM t WHERE name::int = id AND n <> id") == [(ROWS,)]
 
 

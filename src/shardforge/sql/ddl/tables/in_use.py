@@ -12,7 +12,7 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.constraints.deferrable_keys import Timing
-from shardforge.sql.execute.constraints.deferral import Pending
+from shardforge.sql.execute.constraints.work_queue import Pending
 from shardforge.sql.execute.context import ExecContext, Run
 from shardforge.sql.execute.dml.partitions import tables_of
 from shardforge.sql.plan import nodes
@@ -32,7 +32,7 @@ async def refuse_in_use(ddl: Ddl, table: Table, statement: str, *, with_partitio
 
 async def _is_settled(pending: Pending, context: ExecContext) -> bool:
     """A deferred unique or exclusion constraint is in the way only while rows conflict, as in PostgreSQL."""
-    if not isinstance(pending.constraint, Timing):
+    if not isinstance(pending.task.constraint, Timing):
         return False
     try:
         await pending.work(Run(context, ()))

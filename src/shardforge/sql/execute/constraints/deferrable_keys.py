@@ -11,15 +11,14 @@ Source: PostgreSQL 15, src/backend/commands/constraint.c (unique_key_recheck).
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
 from shardforge.sql.execute.constraints.basic import unique_violation
-from shardforge.sql.execute.constraints.due_checks import DueChecks
 from shardforge.sql.execute.constraints.exclusions import Exclusion
+from shardforge.sql.execute.constraints.work_queue import Task
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.plan.table_changes import TableChange
@@ -27,6 +26,9 @@ from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Changed
+
+CHECKED_MAX: Final = 16_000
+"""So many rows are checked at once. Their locks and guards cannot leave the memory meanwhile."""
 
 
 class Timing(NamedTuple):
@@ -49,7 +51,7 @@ class DeferrableKeys:
         self.any = bool(self._keys)
 
     def changed(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
-        """Rows that came, went or changed. `alone`: see `DueChecks.add`."""
+        """Rows that came, went or changed. `alone`: see `WorkQueue.add`."""
         for key in self._keys:
             key.expect(changes, run, alone=alone)
 
@@ -73,14 +75,17 @@ class _Constraint:
         own = index.index
         self._rule = rule
         timing = Timing(own.constraint_oid, own.deferrable, own.initially_deferred)
-        self._due = DueChecks(change.table.id, timing, rule.check)
+        self._task = Task(change.table.id, timing, self._check)
 
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Look at the rows when the statement, or the transaction, ends."""
-        due = table_for(len(changes))
-        for change in each(changes):
-            due.update(self._rule.due(change, run))
-        self._due.add(due, run, alone=alone)
+        due = run.spools.of(item for change in each(changes) for item in self._rule.due(change, run).items())
+        run.queue(self._task, due, alone=alone)
+
+    async def _check(self, due: Sequence[tuple[bytes, Row]], run: Run) -> None:
+        for group in run.spools.groups(due, CHECKED_MAX):
+            await self._rule.check(dict(each(group)), run)
+            await run.changed()
 
 
 class _Key:

@@ -7,32 +7,35 @@ Source: PostgreSQL 15, src/backend/utils/adt/ri_triggers.c.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, MutableMapping, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.execute.constraints.basic import shown_key
-from shardforge.sql.execute.constraints.due_checks import DueChecks
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
-from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.constraints.work_queue import Task
+from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.table_changes import Referenced, TableChange
 from shardforge.txn.bulk.loaded import UNREAD
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
-from shardforge.txn.statement_locks import is_kept
+from shardforge.txn.statement_locks import REFERENCED_MAX, is_kept
+from shardforge.txn.writes import LOCKS_MIN
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.constraints.key_actions import Incoming
     from shardforge.sql.execute.dml.target import Changed
 
+Referring = tuple[Any, ...]
+"""The values that a row refers to, followed by the row's key."""
 Wanted = Mapping[Values, list[bytes]]
-"""The keys of the rows that refer to some values; none where they are too many to keep."""
-ROW_KEYS_MAX: Final = 100
+"""The keys of the rows that refer to some values."""
+PRESENT_MAX: Final = 50_000
+"""A check remembers so many values that it has found, since many rows refer to the same."""
 
 
 def redefined(change: TableChange, run: Run) -> TableChange | None:
@@ -70,7 +73,7 @@ class ForeignKeys:
         return [incoming for incoming in self.incoming if not columns.isdisjoint(incoming.columns)]
 
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
-        """Inserted or updated rows: what they refer to must be there in the end. `alone`: see `DueChecks.add`."""
+        """Inserted or updated rows: what they refer to must be there in the end. `alone`: see `WorkQueue.add`."""
         for reference in self._references:
             reference.expect(changes, run, alone=alone)
 
@@ -111,13 +114,14 @@ class _Reference:
         self._keys = ReferencedKeys(referenced)
         self._to_target = KeyTypes(change.table, self.key, referenced.target).to_target
         self.to_primary_key = self._keys.primary
-        self._due = DueChecks(
-            change.table.id, self.key, self._check, _add_row_keys, self._keys_of if self.to_primary_key else None
-        )
+        self._task = Task(change.table.id, self.key, self._check, self._first_keys if self.to_primary_key else None)
 
     def keys_of_rows(self, rows: Sequence[Row]) -> Iterator[bytes]:
         """The keys that rows refer to."""
         return self._keys_of(dict.fromkeys(tuple(self._pick(row)) for row in each(rows)))
+
+    def _first_keys(self, due: Sequence[Referring]) -> Iterator[bytes]:
+        return self._keys_of(dict.fromkeys(item[:-1] for item in each(due[:REFERENCED_MAX])))
 
     def _keys_of(self, wanted: Collection[Values]) -> Iterator[bytes]:
         return filter(None, map(self._key_of, each(wanted)))
@@ -128,38 +132,54 @@ class _Reference:
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Check later that the rows which are new, or refer to other values now, refer to something."""
         deferred = run.exec.deferral.deferred(self.key)
-        wanted: MutableMapping[Values, list[bytes]] = table_for(len(changes))
+        due = run.spools.of(self._due(changes, run, deferred=deferred))
+        run.queue(self._task, due, alone=alone or deferred)
+
+    def _due(self, changes: Sequence[Changed], run: Run, *, deferred: bool) -> Iterator[Referring]:
         for key, old, new in each(changes):
             assert new is not None, "the row is there"
             values = tuple(self._pick(new))
             if None in values and not (self.key.match_full and any(value is not None for value in values)):
                 continue
             if old is None:
-                wanted.setdefault(values, []).append(key)
+                yield (*values, key)
             elif tuple(self._pick(old)) != values:
-                wanted.setdefault(values, []).append(self._writer.row_key(new))
+                yield (*values, self._writer.row_key(new))
             elif (deferred or self._may_be_pending(run)) and (new_key := self._writer.row_key(new)) != key:
-                wanted.setdefault(values, []).append(new_key)  # a check that waits looks under the old key
-        self._due.add(wanted, run, alone=alone or deferred)
+                yield (*values, new_key)  # a check that waits looks under the old key
 
     def _may_be_pending(self, run: Run) -> bool:
         """Whether a check may wait for the end of a statement that has changed the same row before."""
         return self.key.validated and (run.in_after_work or run.transaction.writes.is_nested)
 
-    async def _check(self, wanted: Wanted, run: Run) -> None:
+    async def _check(self, due: Sequence[Referring], run: Run) -> None:
         if run.redefined is None:
-            await self._check_now(wanted, run)
+            await self._check_now(due, run)
             return
         change = redefined(self._change, run)
         for referenced in () if change is None else change.references:
             if change is not None and referenced.key.oid == self.key.oid:
                 current = _Reference(change, referenced, RowWriter(change.table, change.index_expressions))
-                await current._check_now(wanted, run)
+                await current._check_now(due, run)
 
-    async def _check_now(self, wanted: Wanted, run: Run) -> None:
+    async def _check_now(self, due: Sequence[Referring], run: Run) -> None:
         """Lock the rows that are referred to. Raises: 23503."""
-        if len(wanted) == 1 and self._try_lock(next(iter(wanted)), run):
+        if len(due) == 1 and self._try_lock(due[0][:-1], run):
             return
+        present: set[Values] = set()
+        for some in portions(due, REFERENCED_MAX):
+            wanted: dict[Values, list[bytes]] = {}
+            for item in each(some):
+                if (values := item[:-1]) not in present:
+                    wanted.setdefault(values, []).append(item[-1])
+            if len(present) > PRESENT_MAX:
+                present.clear()
+            present.update(await self._lock(wanted, run))
+
+    async def _lock(self, wanted: Wanted, run: Run) -> Collection[Values]:
+        """As `_check_now`, for some rows. It returns the values whose rows it has locked."""
+        if not wanted or (len(wanted) == 1 and self._try_lock(next(iter(wanted)), run)):
+            return wanted
         found: list[tuple[Values, bytes]] = Pile()
         for values in each(wanted):
             key = self._key_of(values)
@@ -176,9 +196,12 @@ class _Reference:
                     await self._refuse(values, wanted[values], run)
                 else:
                     found.append((values, lock.value))
+        return [values for values, _ in found]
 
     def _try_lock(self, values: Values, run: Run) -> bool:
         """Lock the row with this primary key; False where that is not all there is to do."""
+        if len(run.transaction.locks) >= LOCKS_MIN:
+            return False  # only `lock` turns many locks into spans
         key = self._key_of(values) if self.to_primary_key else None
         lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE)
         return lock is not None and lock.value is not None
@@ -189,7 +212,7 @@ class _Reference:
 
     async def _refuse(self, values: Values, row_keys: Sequence[bytes], run: Run) -> None:
         """Nothing has these values. Raises: 23503, unless the rows that referred to them have gone or changed."""
-        if row_keys and (self.key.validated or run.exec.deferral.deferred(self.key)):
+        if self.key.validated or run.exec.deferral.deferred(self.key):
             for some in parts(row_keys):
                 stored = [data for data in await run.transaction.get_many(some) if data is not None]
                 if any(self._refers(data, values) for data in stored):
@@ -209,8 +232,3 @@ class _Reference:
             table=table.name,
             constraint=self.key.name,
         )
-
-
-def _add_row_keys(known: list[bytes], more: list[bytes]) -> list[bytes]:
-    """The rows of a large statement are not all kept: they count as still there."""
-    return known + more if known and len(known) + len(more) <= ROW_KEYS_MAX else []

@@ -7,29 +7,30 @@ Source: PostgreSQL 15, src/backend/utils/adt/ri_triggers.c.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.hashtables import key_set, table_for
+from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.constraints.basic import shown_key
-from shardforge.sql.execute.constraints.deferral import Pending
 from shardforge.sql.execute.constraints.foreign_keys import redefined
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
-from shardforge.sql.execute.constraints.referring_rows import ReferringRows
-from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.constraints.referring_rows import Found, ReferringRows
+from shardforge.sql.execute.constraints.work_queue import Task
+from shardforge.sql.execute.context import NO_LIMIT, Run, portions
 from shardforge.sql.execute.dml.modifiers import Deleter, Updater
 from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, target_of
 from shardforge.sql.execute.dml.rowwriter import picker, stored_positions
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan.table_changes import Referencing, TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -67,6 +68,11 @@ class Incoming:
             self._sources.append((ReferringRows(child.writer, key, change.table), None))
         defaults = referencing.change.defaults
         self._defaults = [compile_expression(defaults[a], {}) if a in defaults else None for a in key.columns]
+        self._on_delete, self._on_update = self._task(key.on_delete), self._task(key.on_update)
+
+    def _task(self, action: str) -> Task:
+        work = partial(self._refuse if action in "ar" else self._act, action)
+        return Task(self._change.table.id, self.key if action == "a" else None, work)
 
     def _lost(self, change: Changed) -> Lost | None:
         """The key that a change takes away."""
@@ -82,38 +88,38 @@ class Incoming:
             return None
         return Lost(values, replacement)
 
-    def acts_on_each(self, changes: Sequence[Changed]) -> bool:
+    def acts_on_each(self, changes: Sequence[Changed], run: Run) -> bool:
         """Whether the rows can be followed one by one.
 
         They cannot when one has taken over another's key: its referring rows would be changed twice.
         """
         if len(changes) > SCANS_MAX and any(source.reads_all for source, _ in self._sources):
             return False
-        lost = Pile(item for item in map(self._lost, each(changes)) if item and item.replacement is not None)
-        gone = key_set(self._types.identity(item.values) for item in lost)
-        return not any(self._types.identity(item.replacement or ()) in gone for item in each(lost))
+        lost = run.spools.of(item for item in map(self._lost, each(changes)) if item and item.replacement is not None)
+        gone = KeySet(run.spools)
+        gone.update(self._types.identity(item.values) for item in lost)
+        taken = ([self._types.identity(item.replacement or ()) for item in each(some)] for some in portions(lost))
+        return all(len(gone.absent(some)) == len(some) for some in taken)
 
     def lose(self, changes: Sequence[Changed], run: Run) -> None:
         """Queue what the key says about the rows that refer to these, which are all updated or all deleted."""
-        lost = Pile(filter(None, map(self._lost, each(changes))))
-        if not lost:
-            return
-        action = self.key.on_delete if lost[0].replacement is None else self.key.on_update
-        work = partial(self._refuse if action in "ar" else self._act, lost, action)
-        run.after.append(Pending(self._change.table.id, self.key if action == "a" else None, work))
+        if lost := run.spools.of(filter(None, map(self._lost, each(changes)))):
+            run.queue(self._on_delete if lost[0].replacement is None else self._on_update, lost)
 
-    async def _referring(self, lost: Sequence[Lost], run: Run, strength: LockStrength) -> list[tuple[Any, bytes, Row]]:
+    async def _referring(self, group: Sequence[Lost], run: Run, strength: LockStrength) -> Sequence[Found]:
         """As `ReferringRows.locked`, of all partitions."""
-        keys = Pile(item.values for item in each(lost))
-        found: list[tuple[Any, bytes, Row]] = Pile()
+        keys = Pile(item.values for item in each(group))
+        found: Sequence[Found] = []
         for source, part in self._sources:
-            rows = each(await source.locked(keys, run, strength))
-            found += rows if part is None else ((identity, key, part.up(row)) for identity, key, row in rows)
+            rows = await source.locked(keys, run, strength)
+            if part is None:
+                return rows
+            found = run.spools.extended(found, ((place, key, part.up(row)) for place, key, row in rows))
         return found
 
     # ---- NO ACTION and RESTRICT ------------------------------------------------------------------
 
-    async def _refuse(self, lost: Sequence[Lost], action: str, run: Run) -> None:
+    async def _refuse(self, action: str, lost: Sequence[Lost], run: Run) -> None:
         """No row may refer to a key that is gone. Without RESTRICT, another row may have taken the key over."""
         if run.redefined is None:
             await self._refuse_now(lost, action, run)
@@ -124,13 +130,12 @@ class Incoming:
                 await Incoming(change, referencing)._refuse_now(lost, action, run)
 
     async def _refuse_now(self, lost: Sequence[Lost], action: str, run: Run) -> None:
-        referring = await self._referring(lost, run, LockStrength.KEY_SHARE)
-        if not referring:
-            return
-        referred = key_set(identity for identity, _, _ in referring)
-        for values, _ in each(lost):
-            if self._types.identity(values) in referred and (action == "r" or not await self._present(values, run)):
-                raise self._still_referenced(values, run)
+        for group in run.spools.groups(lost, NO_LIMIT):
+            if referring := await self._referring(group, run, LockStrength.KEY_SHARE):
+                referred = key_set(place for place, _, _ in referring)
+                for place, (values, _) in enumerate(each(group)):
+                    if place in referred and (action == "r" or not await self._present(values, run)):
+                        raise self._still_referenced(values, run)
 
     async def _present(self, values: Values, run: Run) -> bool:
         """Whether the table that is referred to has a row with this key again."""
@@ -155,46 +160,41 @@ class Incoming:
 
     # ---- CASCADE, SET NULL and SET DEFAULT -------------------------------------------------------
 
-    async def _act(self, lost: Sequence[Lost], action: str, run: Run) -> None:
+    async def _act(self, action: str, lost: Sequence[Lost], run: Run) -> None:
         child, key, deleted = self.child, self.key, lost[0].replacement is None
         columns = frozenset(key.delete_columns if deleted and key.delete_columns else key.columns)
         modifier = Deleter(child) if deleted and action == "c" else Updater(child, columns)
         with run.exec.session.routines.in_key_action(child.table.owner) if child.fires else nullcontext():
             await modifier.begin(run)
             run.transaction.writes.hidden = None  # the rows are found as those triggers have left them
-            referring = await self._referring(lost, run, LockStrength.UPDATE)
-            if isinstance(modifier, Deleter):
-                await modifier.many(Pile(Changed(row_key, row, None) for _, row_key, row in each(referring)), run)
-            else:
-                await modifier.many(await self._updates(referring, lost, action, columns, run), run)
+            changes: Sequence[Changed] = []
+            for group in run.spools.groups(lost, NO_LIMIT):  # no row changes yet: it may get a key of a later group
+                made = self._changes(
+                    await self._referring(group, run, LockStrength.UPDATE), group, action, columns, run
+                )
+                changes = run.spools.extended(changes, made)
+            await modifier.many(changes, run)
             await modifier.end(run)
         if action == "d":  # the default may be the very key that is gone
             run.transaction.writes.hidden = None
             await self._refuse_now(lost, "a", run)
 
-    async def _updates(
-        self,
-        referring: Sequence[tuple[Any, bytes, Row]],
-        lost: Sequence[Lost],
-        action: str,
-        columns: frozenset[int],
-        run: Run,
-    ) -> list[Changed]:
-        """The referring rows with the new key, NULL or their defaults in `columns`."""
+    def _changes(
+        self, referring: Sequence[Found], group: Sequence[Lost], action: str, columns: frozenset[int], run: Run
+    ) -> Iterator[Changed]:
+        """The referring rows deleted, or with the new key, NULL or their defaults in `columns`."""
+        if action == "c" and group[0].replacement is None:
+            yield from (Changed(row_key, row, None) for _, row_key, row in referring)
+            return
         position = self.child.writer.position
         places = [(number, position[attnum]) for number, attnum in enumerate(self.key.columns) if attnum in columns]
-        replacements = table_for(len(lost))
-        if action == "c":
-            replacements.update((self._types.identity(values), new) for values, new in each(lost))
-        changes: list[Changed] = Pile()
-        for identity, row_key, row in each(referring):
+        for which, row_key, row in referring:
             values = list(row)
-            new_key = self._types.assigned(replacements[identity]) if action == "c" else None
+            new_key = self._types.assigned(group[which].replacement or ()) if action == "c" else None
             for number, place in places:
                 default = self._defaults[number] if action == "d" else None
                 if new_key is not None:
                     values[place] = new_key[number]
                 else:
                     values[place] = None if default is None else default((), run)
-            changes.append(Changed(row_key, row, tuple(values)))
-        return changes
+            yield Changed(row_key, row, tuple(values))

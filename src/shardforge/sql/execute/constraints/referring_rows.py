@@ -7,21 +7,25 @@ failure.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import closing
+from itertools import chain
 from typing import Any
 
 from shardforge.ids import Bounds
-from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.hashtables import distinct, key_set
+from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
-from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
+from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.types.collation.values import keys_in
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
+
+Found = tuple[int, bytes, Row]
+"""A referring row: the place of the key that it refers to, its own key, and its values."""
 
 
 class ReferringRows:
@@ -36,34 +40,42 @@ class ReferringRows:
         self._index = index if index is not None and self._types.searches(index) else None
         self.reads_all = self._index is None
 
-    async def locked(self, keys: Sequence[Values], run: Run, strength: LockStrength) -> list[tuple[Any, bytes, Row]]:
-        """(identity of the key, row key, row) of every row that refers to one of the keys, locked."""
-        wanted = key_set(map(self._types.identity, keys))
-        transaction = run.transaction
+    async def locked(self, keys: Sequence[Values], run: Run, strength: LockStrength) -> Sequence[Found]:
+        """Every row that refers to one of the keys, locked."""
+        wanted = table_for(len(keys))
+        wanted.update((self._types.identity(key), place) for place, key in enumerate(each(keys)))
         while True:
             candidates = await self._candidates(keys, wanted, run)
-            if transaction.isolation is not Isolation.READ_COMMITTED:
-                candidates += each(await self._newest(keys, wanted, run))
-                candidates = distinct(candidates)
-            held = await transaction.lock(candidates, strength, WaitPolicy.BLOCK)
-            if not any(lock.changed for lock in each(held)):
-                break
-            transaction.begin_statement()
-        found: list[tuple[Any, bytes, Row]] = Pile()
-        for lock in each(held):
-            if lock.value is None:
-                continue
-            row = self._writer.decode(lock.value)
-            identity = self._referred(row)
-            if identity in wanted:
-                found.append((identity, lock.key, row))
-        return found
+            if run.transaction.isolation is not Isolation.READ_COMMITTED:
+                both = chain(portions(candidates), portions(await self._newest(keys, wanted, run)))
+                candidates = run.spools.of(chain.from_iterable(map(KeySet(run.spools).fresh, both)))
+            found = await self._lock(candidates, wanted, run, strength)
+            if found is not None:
+                return found
+            run.transaction.begin_statement()
+
+    async def _lock(
+        self, candidates: Sequence[bytes], wanted: Mapping[Any, int], run: Run, strength: LockStrength
+    ) -> Sequence[Found] | None:
+        """None if a row has changed since it was found. All are locked even then, so that the next try gets further."""
+        found: Sequence[Found] = []
+        changed = False
+        for some in portions(candidates, BATCH_ROWS):
+            referring: list[Found] = []
+            for lock in each(await run.transaction.lock(some, strength, WaitPolicy.BLOCK)):
+                changed = changed or lock.changed
+                if lock.value is not None and not changed:
+                    row = self._writer.decode(lock.value)
+                    if (place := wanted.get(self._referred(row))) is not None:
+                        referring.append((place, lock.key, row))
+            found = run.spools.extended(found, referring)
+        return None if changed else found
 
     def _referred(self, row: Row) -> Values:
         """The identity of the key that a referring row has."""
         return self._types.identity(self._types.to_target(self._pick(row)))
 
-    async def _newest(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> list[bytes]:
+    async def _newest(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> Sequence[bytes]:
         """Referring rows in the newest state, whatever the transaction's snapshot shows."""
         reader = run.exec.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
         own = run.reader
@@ -74,20 +86,20 @@ class ReferringRows:
             run.reader = own
             await reader.rollback()
 
-    async def _candidates(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> list[bytes]:
+    async def _candidates(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> Sequence[bytes]:
         """The row keys of the rows that refer to one of the keys."""
-        found: list[bytes] = Pile()
+        found: Sequence[bytes] = []
         index, writer = self._index, self._writer
         owns = writer.primary.owner() if index is None else None
         for spans in [writer.primary.whole()] if index is None else self._spans(index, keys):
             with closing(run.transaction.open_scan(spans, reverse=False)) as scan:
                 while (chunk := await scan.next(BATCH_ROWS)) is not None:
                     if index is not None:
-                        found += [key if index.primary else value for key, value in chunk]
-                        continue
-                    for key, value in each(chunk):
-                        if (owns is None or owns(key)) and self._referred(writer.decode(value)) in wanted:
-                            found.append(key)
+                        some = [key if index.primary else value for key, value in chunk]
+                    else:
+                        own = (pair for pair in each(chunk) if owns is None or owns(pair[0]))
+                        some = [key for key, value in own if self._referred(writer.decode(value)) in wanted]
+                    found = run.spools.extended(found, some)
         return found
 
     def _spans(self, index: Index, keys: Sequence[Values]) -> Iterator[list[Bounds]]:

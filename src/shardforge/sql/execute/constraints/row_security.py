@@ -9,12 +9,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import picker
-from shardforge.sql.execute.operators.basic import GivenRows, Operator
+from shardforge.sql.execute.operators.basic import GivenRows, Operator, spooled
 from shardforge.sql.execute.rows import row_function
 from shardforge.sql.plan import nodes
 
@@ -37,12 +36,12 @@ class RowValues:
             self._pick = picker([layout[column] for column in values.given])
             self._plan = compiler.compile_over(values.plan, self._given)
 
-    async def of(self, rows: Sequence[Row], run: Run) -> list[Row]:
+    async def of(self, rows: Sequence[Row], run: Run) -> Sequence[Row]:
         """The values of the expressions, for each row."""
         if self._plan is not None:
-            run.memo[self._given] = Pile(tuple(self._pick(row)) for row in each(rows))
-            return await self._plan.all_rows(run)
-        return [self._values(row, run) for row in each(rows)]
+            run.memo[self._given] = run.spools.of(tuple(self._pick(row)) for row in rows)
+            return await spooled(self._plan.open(run), run)
+        return run.spools.of(self._values(row, run) for row in rows)
 
 
 class RowTests:

@@ -23,6 +23,7 @@ from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.dml.target import ORDERED_ROWS_MAX, Changed, Target
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.rows import may_wait
+from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -193,7 +194,9 @@ class Conflict:
         wanted = [arbiters.keys(row, run) for arbiters, row in zip(found, rows, strict=True)]
         taken = await self._taken([key for each in wanted for key in each], run)
         done: list[tuple[Row, Row]] = []
-        touched: set[bytes] = set() if updater is None else run.memo.setdefault(self, set())
+        touched = KeySet(run.spools)
+        if updater is not None:
+            touched = run.memo.setdefault(self, touched)
         if self._are_apart and len(rows) > ORDERED_ROWS_MAX:
             stored = await self._together(rows, wanted, taken, touched, run)
             if stored is not None:
@@ -223,7 +226,7 @@ class Conflict:
         rows: Sequence[Row],
         wanted: Sequence[list[bytes]],
         taken: dict[bytes, bytes],
-        touched: set[bytes],
+        touched: KeySet,
         run: Run,
     ) -> list[tuple[int, Row, Row | None]] | None:
         """Insert all new rows, and then update the others: (offset, stored row, old row) in the order of the rows.

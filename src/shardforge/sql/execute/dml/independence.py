@@ -1,7 +1,7 @@
 """Whether the rows of an UPDATE or DELETE can be changed a portion at a time, with the result of all at once.
 
 They cannot where keys tie them together. A row may take the unique key that a later one gives up, and foreign keys act
-on all rows at the statement's end.
+on all rows at the statement's end. Such rows take each step together, and wait in spools between the steps.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def updates_independently(change: TableChange, assigned: frozenset[int]) -> bool
 
 
 def _key_columns(change: TableChange) -> set[int]:
-    """The columns of primary, shard, unique and foreign keys, and of exclusion constraints."""
+    """The columns of primary, shard, unique and referenced keys, and of exclusion constraints."""
     table = change.table
     found = set(space_of(table, table.indexes[0]).shard_key)
     for index in table.indexes:
@@ -42,8 +42,6 @@ def _key_columns(change: TableChange) -> set[int]:
                 if value is not None:
                     used = references(value)
                     found.update(attnum for attnum, column in change.row.items() if column in used)
-    for referenced in change.references:
-        found.update(referenced.key.columns)
     for referencing in change.referencing:
         found.update(referencing.key.target_columns)
     return found

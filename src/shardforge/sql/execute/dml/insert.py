@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import closing
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.scheduler.chunks import Pile
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
@@ -25,7 +23,7 @@ from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
 from shardforge.sql.execute.fastpath.row_functions import insert_function
-from shardforge.sql.execute.operators.basic import ValuesScan
+from shardforge.sql.execute.operators.basic import ValuesScan, spooled
 from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.plan import nodes
@@ -185,17 +183,14 @@ class Insert(TableOperator):
             return None
         return InsertLocks(self._statement, self.target, numbered=self._maker.numbered)
 
-    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
+    async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were inserted or updated, the RETURNING rows)."""
         if isinstance(self._source, ValuesScan) and len(self._source) <= (1 if self.acts else BATCH_ROWS):
             return await self._insert_all(await self._source.all_rows(run), run)
-        result: list[Row] = Pile()
-        with closing(_Inserted(self, run, announced=False)) as returned:
-            while (batch := await returned.next(ALL_ROWS)) is not None:
-                result += batch
+        result = await spooled(_Inserted(self, run, announced=False), run)
         return run.memo[self], result
 
-    async def _insert_all(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
+    async def _insert_all(self, sources: Sequence[Row], run: Run) -> tuple[int, Sequence[Row]]:
         """As `_insert`, of all rows of the statement."""
         locks = None if run.exec.coordinator.is_alone else self._locks
         if locks is None:
@@ -226,7 +221,7 @@ class Insert(TableOperator):
 
     async def _insert(
         self, sources: Sequence[Row], run: Run, *, in_order: bool, locks: InsertLocks | None = None
-    ) -> tuple[int, list[Row]]:
+    ) -> tuple[int, Sequence[Row]]:
         """(how many rows were inserted or updated, the RETURNING rows).
 
         `in_order`: a duplicate key is reported before what is wrong with a later row. COPY looks at its keys last.
@@ -267,9 +262,10 @@ class Insert(TableOperator):
             await keep_referenced(run.transaction, referenced)
         return list(zip(proposed, sources, strict=True))
 
-    async def _insert_apart(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
+    async def _insert_apart(self, sources: Sequence[Row], run: Run) -> tuple[int, Sequence[Row]]:
         """One row after the other, so that triggers see those before it."""
-        count, result = 0, []
+        count = 0
+        result: list[Row] = []
         for offset, source in enumerate(sources):
             try:
                 done, rows = await self._insert([source], run, in_order=False)
@@ -309,7 +305,7 @@ class _Inserted(Cursor):
                 self._count += done
                 await run.changed()
                 if result:
-                    return result
+                    return list(result)
             batch = await self._source.next(ALL_ROWS) if self._kept is None else next(self._kept, None)
             if batch is None:
                 break

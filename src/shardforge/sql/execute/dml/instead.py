@@ -18,7 +18,7 @@ from shardforge.sql.execute.dml.returning import Returning, result_layout
 from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE, Triggers, triggers_of
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.operators.basic import Change
+from shardforge.sql.execute.operators.basic import Change, spooled
 from shardforge.sql.plan import nodes
 
 if TYPE_CHECKING:
@@ -55,24 +55,25 @@ class ThroughTriggers(Change):
         """Queue the AFTER STATEMENT triggers."""
         await self.triggers.end(self.operation, run, self._assigned)
 
-    async def change(self, run: Run) -> tuple[int, list[Row]]:
+    async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows the triggers have changed, the RETURNING rows)."""
         await self.begin(run)
         changed = await self.change_rows(run)
         await self.end(run)
         return changed
 
-    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
+    async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """As `change`, without the statement's triggers."""
-        count, result = 0, []
-        for portion in portions(await self._source.all_rows(run)):
+        count = 0
+        result: Sequence[Row] = []
+        for portion in portions(await spooled(self._source.open(run), run)):
             done, rows = await self.pass_on(portion, run)
             count += done
-            result += rows
+            result = run.spools.extended(result, rows)
             await run.changed()
         return count, result
 
-    async def pass_on(self, sources: Sequence[Row], run: Run) -> tuple[int, list[Row]]:
+    async def pass_on(self, sources: Sequence[Row], run: Run) -> tuple[int, Sequence[Row]]:
         """As `change`, for some of the source's rows."""
         combined: list[Row] = []
         for source in sources:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec.structs import astuple, replace
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import table_for
@@ -12,8 +14,9 @@ from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import ROWS, each, wait_here, yield_point
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication.journal import Entry, Part, Step, keys_of
-from shardforge.sql.execute.context import Row, Run, portions
+from shardforge.sql.execute.context import PORTION_ROWS, Account, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
+from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.txn.coordinator import Transaction
 from shardforge.versions import ClusterVersion
 
@@ -21,14 +24,16 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Changed
 
 
-class _Exchange(NamedTuple):
-    """The unique keys that an update gives up and takes."""
+class _Update(NamedTuple):
+    """An update, and the unique keys that it gives up and takes."""
 
+    step: tuple[Any, ...]
+    """The fields of its `Step`, so that their size is counted."""
     gives: Sequence[bytes]
     takes: Sequence[bytes]
 
 
-def _in_order(updates: Sequence[_Exchange]) -> Iterator[tuple[int, Part]]:
+def _in_order(updates: Sequence[_Update]) -> Iterator[tuple[int, Part]]:
     """The offsets of a statement's updates, so that each key is given up before it is taken."""
     giver = table_for(len(updates))
     giver.update((key, offset) for offset, update in enumerate(each(updates)) for key in update.gives)
@@ -49,6 +54,23 @@ def _in_order(updates: Sequence[_Exchange]) -> Iterator[tuple[int, Part]]:
                 has_left[holder] = True
             else:
                 path.append(holder)
+
+
+def _ordered_steps(updates: Sequence[_Update], freed: KeySet, free: KeySet, account: Account) -> Iterator[Step]:
+    """The steps in an order that works. `freed` has all keys that are given up, and `free` gets them step by step.
+
+    Only the updates that take the key of a later one wait in memory. Raises: 53200.
+    """
+    waiting: list[_Update] = Pile()
+    for update in each(updates):
+        if all(key not in freed or key in free for key in update.takes):
+            free.update(update.gives)
+            yield Step(*update.step)
+        else:
+            account.hold([update])
+            waiting.append(update)
+    for offset, part in _in_order(waiting):
+        yield replace(Step(*waiting[offset].step), part=part)
 
 
 def is_step(transaction: Transaction, key: bytes) -> bool:
@@ -94,28 +116,37 @@ class Journal:
         self._write([self._step(one, run, changed) for one in changes if late or one.key in changed], run)
 
     async def update(self, changes: Sequence[Changed], indexes: Sequence[IndexWriter], run: Run) -> None:
-        """All rows that a statement replaces at once. `indexes`: those whose entries may change."""
+        """All rows that a statement replaces at once. `indexes`: those whose entries may change. Raises: 53200."""
         unique = [index for index in indexes if index.index.unique]
-        noted: list[Changed] = Pile()
-        exchanges: list[_Exchange] = Pile()
-        changed = _changed(run.transaction, Pile(change.key for change in each(changes)))
+        noted: Sequence[_Update] = []
+        freed = KeySet(run.spools)
+        for portion in portions(changes):
+            some = list(self._updates(portion, unique, run))
+            freed.update(key for update in some for key in update.gives)
+            noted = run.spools.extended(noted, some)
+        if noted:
+            with run.exec.account() as account:
+                steps = _ordered_steps(noted, freed, KeySet(run.spools), account)
+                while ready := list(islice(steps, PORTION_ROWS)):
+                    self._write(ready, run)
+                    await run.changed()
+
+    def _updates(self, changes: Sequence[Changed], unique: Sequence[IndexWriter], run: Run) -> Iterator[_Update]:
+        """Those of some updates that are steps."""
+        changed = _changed(run.transaction, [change.key for change in changes])
         for change in each(changes):
             had, has = (self._unique_keys(row or (), unique, run) for row in (change.old, change.new))
             if had != has or run.transaction.has_emitted or change.key in changed:
-                noted.append(change)
-                exchanges.append(_Exchange([k for k in had if k not in has], [k for k in has if k not in had]))
-        ordered: list[tuple[int, Part]] = Pile(_in_order(exchanges))
-        for portion in portions(ordered):
-            self._write([self._step(noted[offset], run, changed, part) for offset, part in portion], run)
-            await run.changed()
+                fields = astuple(self._step(change, run, changed))
+                yield _Update(fields, [k for k in had if k not in has], [k for k in has if k not in had])
 
     def _unique_keys(self, row: Row, indexes: Sequence[IndexWriter], run: Run) -> list[bytes]:
         entries = (entry for index in indexes for entry in index.entries(row, run))
         return [self._writer.row_key(row), *(entry.key for entry in entries if entry.unique)]
 
-    def _step(self, change: Changed, run: Run, changed: KeyTable[None], part: Part = Part.WHOLE) -> Step:
+    def _step(self, change: Changed, run: Run, changed: KeyTable[None]) -> Step:
         old, new = (None if row is None else self._writer.encode(row) for row in (change.old, change.new))
-        return Step(self._storage, old, new, change.key in changed, part, run.transaction.has_emitted)
+        return Step(self._storage, old, new, change.key in changed, late=run.transaction.has_emitted)
 
     def _write(self, steps: Sequence[Step], run: Run) -> None:
         if steps and run.exec.coordinator.client.host.gate.allows(ClusterVersion.V0_4):

@@ -15,10 +15,8 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
-from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.instead import ThroughTriggers
 from shardforge.sql.execute.dml.modifiers import Modifier
 from shardforge.sql.execute.dml.table_change import TableOperator
@@ -27,6 +25,7 @@ from shardforge.sql.execute.dml.update import Update
 from shardforge.sql.execute.operators.basic import Change
 from shardforge.sql.execute.operators.ctes import CteOperator, CteRows, rows_of
 from shardforge.sql.execute.operators.locking import Restart
+from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -61,7 +60,7 @@ class Merge(Change):
         self._changing = node.changing
         self._changes = dict(zip(node.places, changes, strict=True))
 
-    async def change(self, run: Run) -> tuple[int, list[Row]]:
+    async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were inserted, updated or deleted, the RETURNING rows)."""
         for part in self._announced:
             await part.begin(run)
@@ -70,7 +69,7 @@ class Merge(Change):
             await part.end(run)
         return changed
 
-    async def _change_rows(self, run: Run) -> tuple[int, list[Row]]:
+    async def _change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         with closing(CteRows(self._merged, run)) as rows:
             run.memo[self._merged.name] = rows
             run.ctes.pop(self._merged.name, None)
@@ -79,31 +78,36 @@ class Merge(Change):
                 return await self._change_in_order(run)
             return sum([(await change.change_rows(run))[0] for change in self._changes.values()]), []
 
-    async def _change_in_order(self, run: Run) -> tuple[int, list[Row]]:
+    async def _change_in_order(self, run: Run) -> tuple[int, Sequence[Row]]:
         """Give the clauses their rows as the source has them."""
         name, count = self._merged.name, 0
-        result: list[Row] = Pile()
+        result: Sequence[Row] = []
         for batch in await rows_of(run, name):
             for place, rows in groupby(batch, itemgetter(self._which)):
                 if place in self._changes:
                     run.ctes[name] = [list(rows)]
                     done, returned = await self._changes[place].change_rows(run)
                     count += done
-                    result += returned
+                    result = run.spools.extended(result, returned)
         return count, result
 
     async def _lock(self, run: Run) -> None:
         """Lock the rows that will change. Raises: Restart, and 21000 for one that would change twice."""
-        keys: list[bytes] = Pile()
+        keys: Sequence[bytes] = []
+        seen = KeySet(run.spools)
         for batch in await rows_of(run, self._merged.name):
-            keys += [row[self._key] for row in batch if row[self._which] in self._changing]
+            some = [row[self._key] for row in batch if row[self._which] in self._changing]
+            if len(seen.fresh(some)) < len(some):
+                raise QueryError(
+                    "MERGE command cannot affect row a second time",
+                    "21000",
+                    hint="Ensure that not more than one source row matches any one target row.",
+                )
+            keys = run.spools.extended(keys, some)
             await run.changed()
-        if len(key_set(keys)) < len(keys):
-            raise QueryError(
-                "MERGE command cannot affect row a second time",
-                "21000",
-                hint="Ensure that not more than one source row matches any one target row.",
-            )
-        held = await run.transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK)
-        if any(lock.changed for lock in each(held)):
+        changed = False
+        for portion in portions(keys, BATCH_ROWS):
+            held = await run.transaction.lock(portion, LockStrength.UPDATE, WaitPolicy.BLOCK)
+            changed = changed or any(lock.changed for lock in each(held))
+        if changed:
             raise Restart

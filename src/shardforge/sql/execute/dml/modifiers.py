@@ -14,7 +14,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.constraints.row_security import RowTests
 from shardforge.sql.execute.context import Row, Run, portions
@@ -154,16 +153,15 @@ class Updater(Modifier):
         self.assigned |= columns
         self._columns = self.target.affected(self.assigned).named
 
-    async def many(self, changes: Sequence[Changed], run: Run) -> list[Row | None]:
-        """The row that each change has stored; None where a trigger has skipped it."""
+    async def many(self, changes: Sequence[Changed], run: Run) -> Sequence[Changed]:
+        """Each change with the row that it has stored; that is None where a trigger has skipped it."""
         target = self.target
-        stored: list[Row | None] = Pile()
+        done: Sequence[Changed] = []
         if self.in_turn or (isinstance(target, PartitionedTarget) and target.moves_in_turn(changes, run)):
             for portion in portions(changes):
-                stored += [await self.one(change, run) for change in portion]
+                done = run.spools.extended(done, [Changed(c.key, c.old, await self.one(c, run)) for c in portion])
                 await run.changed()
-            return stored
-        done: list[Changed] = Pile()
+            return done
         for portion in portions(changes):
             if done:
                 await run.changed()
@@ -173,13 +171,13 @@ class Updater(Modifier):
                 if not done and (earlier := rows_before(error, run)):
                     await self.many(portion[:earlier], run)  # a later step may find fault with one of these
                 raise
-            done += [c if c.new is row else Changed(c.key, c.old, row) for c, row in zip(portion, rows, strict=True)]
-            stored += rows
+            made = [c if c.new is row else Changed(c.key, c.old, row) for c, row in zip(portion, rows, strict=True)]
+            done = run.spools.extended(done, made)
         await self._write(done, run)
-        return stored
+        return done
 
     async def one(self, change: Changed, run: Run) -> Row | None:
-        """As `many`, of one row that triggers and functions may have seen or changed. Raises: 27000."""
+        """The row that one change stores, if any. Triggers or functions may have changed the old one. Raises: 27000."""
         target = self.target
         if self.in_turn:
             check_untouched(change.key, run, "updated")
@@ -217,7 +215,7 @@ class Updater(Modifier):
             old, new = (c.old or () for c in each(changes)), (c.new or () for c in each(changes))
             self.target.triggers.capture(UPDATE, run, old=old, new=new)
         if self._options is not None:
-            await self._options.check(Pile(change.new or () for change in each(changes)), run)
+            await self._options.check(run.spools.of(change.new or () for change in changes), run)
 
     async def _move(self, target: PartitionedTarget, change: Changed, run: Run) -> Row | None:
         """Delete a row from its partition and insert it into another, with the row triggers of both."""
@@ -255,14 +253,14 @@ class Deleter(Modifier):
         if not self.in_turn:
             await self._write(changes, run)
             return changes
-        gone: list[Changed] = Pile()
+        gone: Sequence[Changed] = []
         for portion in portions(changes):
             for change in portion:
                 check_untouched(change.key, run, "updated")  # PostgreSQL's word before a trigger has fired
                 if await self.target.before(DELETE, change.old, None, run) is not None:
                     check_untouched(change.key, run, "deleted")
                     await self._write([change], run)
-                    gone.append(change)
+                    gone = run.spools.extended(gone, [change])
             await run.changed()
         return gone
 

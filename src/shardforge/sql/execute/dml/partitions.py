@@ -15,14 +15,13 @@ from itertools import groupby
 from typing import Any
 
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
 from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
 from shardforge.sql.execute.constraints.basic import PartitionRules
-from shardforge.sql.execute.context import Row, Run, portions
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import has_before
@@ -233,20 +232,22 @@ class PartitionedTarget(Target):
 
     async def update(self, changes: Sequence[Changed], assigned: frozenset[int], run: Run) -> None:
         """See `Target`. Rows go to other partitions too, unless `moves_in_turn`."""
-        moved: list[Row] = Pile()
-        for partition, own in self._by_old_row(changes, run).items():
-            staying: list[Changed] = Pile()
-            leaving: list[Changed] = Pile()
+        spools = run.spools
+        moved: Sequence[Row] = []
+        for partition, own in self._by_old_row(changes, run):
+            staying: Sequence[Changed] = []
+            leaving: Sequence[Changed] = []
             for key, old, new in each(own):
                 assert old is not None, "an update has both rows"
                 assert new is not None, "an update has both rows"
                 if self.of_row(new, run) is partition:
-                    staying.append(Changed(key, partition.down(old), partition.down(new)))
+                    staying = spools.extended(staying, [Changed(key, partition.down(old), partition.down(new))])
                 else:
-                    leaving.append(Changed(key, partition.down(old), None))
-                    moved.append(new)
+                    leaving = spools.extended(leaving, [Changed(key, partition.down(old), None)])
+                    moved = spools.extended(moved, [new])
             if leaving:
-                await partition.target.taken(Pile(c.key for c in each(leaving)), run)  # an update holds a weaker lock
+                for some in portions(leaving, BATCH_ROWS):
+                    await partition.target.taken([one.key for one in each(some)], run)  # an update holds a weaker lock
                 await partition.target.delete(leaving, run)
             if staying:
                 await partition.target.update(staying, partition.columns(assigned), run)
@@ -256,12 +257,13 @@ class PartitionedTarget(Target):
 
     async def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """See `Target`."""
-        for partition, own in self._by_old_row(changes, run).items():
-            gone = Pile(Changed(change.key, partition.down(change.old or ()), None) for change in each(own))
+        for partition, own in self._by_old_row(changes, run):
+            gone = run.spools.of(Changed(change.key, partition.down(change.old or ()), None) for change in own)
             await partition.target.delete(gone, run)
 
-    def _by_old_row(self, changes: Sequence[Changed], run: Run) -> dict[Partition, list[Changed]]:
-        found: dict[Partition, list[Changed]] = defaultdict(Pile)
-        for change in each(changes):
-            found[self.of_row(change.old or (), run)].append(change)
-        return found
+    def _by_old_row(self, changes: Sequence[Changed], run: Run) -> Iterator[tuple[Partition, Sequence[Changed]]]:
+        found: dict[Partition, Sequence[Changed]] = {}
+        for partition, own in groupby(each(changes), lambda change: self.of_row(change.old or (), run)):
+            found[partition] = run.spools.extended(found.get(partition, []), own)
+        for partition in list(found):
+            yield partition, found.pop(partition)

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING
 
-from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.query.from_items import TABLE_OID
 from shardforge.sql.bind.tables import XMAX
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import references
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.cursors import chunks
 from shardforge.sql.execute.dml.partitions import PartitionedTarget
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.expressions import Function
-from shardforge.sql.execute.operators.basic import GivenRows, Operator
+from shardforge.sql.execute.operators.basic import GivenRows, Operator, spooled
 from shardforge.sql.execute.rows import may_wait, project_function, row_function
 from shardforge.sql.plan import nodes
 
@@ -54,17 +52,19 @@ class Returning:
             if self._partitioned is None and not may_wait(expressions):
                 self.single = row_function(expressions, layout)
 
-    async def rows(self, combined: list[Row], run: Run) -> list[Row]:
+    async def rows(self, combined: Iterable[Row], run: Run) -> Sequence[Row]:
         """The result rows."""
         if self._partitioned is not None:
             width, owner = len(self._partitioned.writer.attnums), self._partitioned.of_row
-            combined = Pile((*row, owner(row[:width], run).target.table.id) for row in each(combined))
+            combined = ((*row, owner(row[:width], run).target.table.id) for row in combined)
         if self._plan is not None:
-            run.memo[self._given] = Pile(tuple(self._pick(row)) for row in each(combined))
-            return await self._plan.all_rows(run)
-        if len(combined) <= BATCH_ROWS:
-            return self._project(combined, run)
-        return Pile(row for some in chunks(combined) for row in each(self._project(some, run)))
+            run.memo[self._given] = run.spools.of(tuple(self._pick(row)) for row in combined)
+            return await spooled(self._plan.open(run), run)
+        left = iter(combined)
+        result: Sequence[Row] = []
+        while some := list(islice(left, BATCH_ROWS)):
+            result = run.spools.extended(result, self._project(some, run))
+        return result
 
 
 def result_layout(

@@ -26,7 +26,7 @@ class TableOperator(Change):
         self.modifiers = modifiers
         self._announced = [modifier for modifier in modifiers if modifier.has_statement_triggers]
 
-    async def change(self, run: Run) -> tuple[int, list[Row]]:
+    async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
         if not self._announced:
             return await self.change_rows(run)
@@ -36,7 +36,7 @@ class TableOperator(Change):
         return changed
 
     @abstractmethod
-    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
+    async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """As `change`, without the statement's triggers."""
 
     async def begin(self, run: Run) -> None:

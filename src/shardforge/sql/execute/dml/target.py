@@ -49,6 +49,22 @@ class Affected(NamedTuple):
     """The columns whose values may differ afterwards: all, where a trigger may change the row."""
 
 
+class _Leaving(NamedTuple):
+    """What a batch of updated rows gives up."""
+
+    removed: list[tuple[bytes, bool]]
+    """The keys of rows and entries, each with whether it needs a lock."""
+    renamed: list[bytes]
+    """The keys of the rows that lose a unique entry."""
+
+
+class _Arriving(NamedTuple):
+    """The key that an updated row has from now on, and its new entries."""
+
+    key: bytes
+    entries: list[Entry]
+
+
 class Target:
     """A table whose rows are changed."""
 
@@ -217,39 +233,43 @@ class Target:
 
     async def _move(self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run) -> None:
         """Rows whose key or index entries may change: everything old goes before anything new comes."""
+        if len(changes) <= BATCH_ROWS:  # one round trip locks the old keys and the new ones
+            await self._replace(*await self._differences(changes, touched, run), changes, run)
+            return
+        waiting: Sequence[_Arriving] = []
+        for batch in portions(changes, BATCH_ROWS):
+            leaving, arriving = await self._differences(batch, touched, run)
+            await self._replace(leaving, [], [], run)
+            waiting = run.spools.extended(waiting, arriving)
+        for some, batch in zip(portions(waiting, BATCH_ROWS), portions(changes, BATCH_ROWS), strict=True):
+            await self._replace(_Leaving([], []), some, batch, run)
+
+    async def _differences(
+        self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run
+    ) -> tuple[_Leaving, list[_Arriving]]:
         removed: list[tuple[bytes, bool]] = Pile()
-        added: list[tuple[Entry, bytes, Row]] = Pile()
-        new_keys: list[tuple[bytes, Row]] = Pile()
-        in_place: list[tuple[bytes, Row]] = Pile()
-        renamed: list[bytes] = Pile()
-        for portion in portions(changes):
-            for key, old, new in portion:
-                assert old is not None, "an update has both rows"
-                assert new is not None, "an update has both rows"
-                new_key = self.writer.row_key(new)
-                if new_key != key:
-                    removed.append((key, True))
-                    new_keys.append((new_key, new))
-                else:
-                    in_place.append((key, new))
-                for index in touched:
-                    before, after = index.old_entries(old, run), index.entries(new, run)
-                    if before == after and new_key == key:
-                        continue
-                    if index.shares_keys:
-                        before = await self._own_entries(before, key, run)
-                    if any(entry.unique for entry in before):
-                        renamed.append(key)
-                    stay = set(before).intersection(after) if new_key == key else ()
-                    removed += [(entry.key, entry.unique) for entry in before if entry not in stay]
-                    added += [(entry, new_key, new) for entry in after if entry not in stay]
-            await run.changed()
-        if removed or added:
-            await self._replace(removed, added, new_keys, renamed, run)
-        for rows in portions(in_place):
-            for key, new in rows:
-                run.put(key, self.writer.encode(new))
-            await run.changed()
+        renamed: list[bytes] = []
+        arriving: list[_Arriving] = []
+        for key, old, new in each(changes):
+            assert old is not None, "an update has both rows"
+            assert new is not None, "an update has both rows"
+            new_key = self.writer.row_key(new)
+            if new_key != key:
+                removed.append((key, True))
+            added: list[Entry] = []
+            for index in touched:
+                before, after = index.old_entries(old, run), index.entries(new, run)
+                if before == after and new_key == key:
+                    continue
+                if index.shares_keys:
+                    before = await self._own_entries(before, key, run)
+                if any(entry.unique for entry in before):
+                    renamed.append(key)
+                stay = set(before).intersection(after) if new_key == key else ()
+                removed += [(entry.key, entry.unique) for entry in before if entry not in stay]
+                added += [entry for entry in after if entry not in stay]
+            arriving.append(_Arriving(new_key, added))
+        return _Leaving(removed, renamed), arriving
 
     async def _own_entries(self, entries: Sequence[Entry], row_key: bytes, run: Run) -> Sequence[Entry]:
         """The entries of a row in a unique index that is being built, without those that another row holds."""
@@ -257,6 +277,26 @@ class Target:
         return [entry for entry in entries if holders.get(entry.key, row_key) == row_key]
 
     async def _replace(
+        self, leaving: _Leaving, arriving: Sequence[_Arriving], changes: Sequence[Changed], run: Run
+    ) -> None:
+        """Remove what is leaving, and write the new rows of `changes` with what is arriving for each."""
+        added: list[tuple[Entry, bytes, Row]] = Pile()
+        new_keys: list[tuple[bytes, Row]] = []
+        in_place: list[Changed] = []
+        for (key, entries), change in zip(each(arriving), changes, strict=True):
+            if key == change.key:
+                in_place.append(change)
+            else:
+                new_keys.append((key, change.new or ()))
+            if entries:
+                added += [(entry, key, change.new or ()) for entry in entries]
+        if leaving.removed or added or new_keys:
+            await self._exchange(leaving.removed, added, new_keys, leaving.renamed, run)
+        for portion in portions(in_place):
+            self._overwrite(portion, run)
+            await run.changed()
+
+    async def _exchange(
         self,
         removed: list[tuple[bytes, bool]],
         added: list[tuple[Entry, bytes, Row]],
@@ -360,7 +400,7 @@ class Target:
         if len(changes) == 1 or not (triggers or rivals or any(one.child.fires for one in incoming)):
             await self._queue(operation, changes, run, incoming, triggers, alone=bool(triggers))
             return
-        apart = [one for one in incoming if one.acts_on_each(changes)]
+        apart = [one for one in incoming if one.acts_on_each(changes, run)]
         for one in incoming:
             if one not in apart:
                 one.lose(changes, run)
@@ -381,7 +421,7 @@ class Target:
         *,
         alone: bool,
     ) -> None:
-        """Queue the work of some rows. Where `triggers` fire, it is one row. `alone`: see `DueChecks.add`."""
+        """Queue the work of some rows. Where `triggers` fire, it is one row. `alone`: see `WorkQueue.add`."""
         if triggers and triggers[0].name < FOREIGN_KEY_NAME:
             await self._queue_triggers([t for t in triggers if t.name < FOREIGN_KEY_NAME], operation, changes, run)
         for one in incoming:

@@ -14,13 +14,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from itertools import islice
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.sql.catalog.descriptors import Table, Trigger
-from shardforge.sql.execute.constraints.deferral import Pending
-from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.constraints.work_queue import Task
+from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.types.values import Record
 
 INSERT, UPDATE, DELETE, TRUNCATE = "INSERT", "UPDATE", "DELETE", "TRUNCATE"
@@ -42,6 +44,8 @@ class Transition:
     new: list[Record] = field(default_factory=Pile)
     endings: int = 0
     """How often the AFTER STATEMENT triggers were queued. Only the last time counts."""
+    accounts: dict[str, Account] = field(default_factory=dict)
+    """The memory of `old` and of `new`. A trigger gets each as one value, so they cannot go to a file."""
 
 
 @dataclass(slots=True, eq=False)
@@ -86,6 +90,7 @@ class Triggers:
         """Whether a trigger reads transition tables."""
         self.of_statements = not all(t.row for t in enabled)
         """Whether a trigger fires for statements."""
+        self._tasks: dict[Any, Any] = {}
 
     def firing(self, timing: str, operation: str, columns: Columns = None, *, row: bool = True) -> list[Trigger]:
         """The triggers of one moment, in their order."""
@@ -126,12 +131,30 @@ class Triggers:
         transition.endings += 1
         for trigger in self.firing("a", operation, columns, row=False):
             if await run.exec.session.routines.applies(trigger, event):
-                fire = partial(self._fire_last, trigger, event, transition.endings)
-                run.after.append(Pending(self._table.id, trigger, fire))
+                run.queue(self._task(trigger, operation, transition, run), [transition.endings])
 
-    async def _fire_last(self, trigger: Trigger, event: Event, ending: int, run: Run) -> None:
-        if event.transition is not None and event.transition.endings == ending:
-            await self._fire_after(trigger, event, run)
+    def _task(self, trigger: Trigger, operation: str, transition: Transition | None, run: Run) -> Task:
+        """The one task for all events of an AFTER trigger. With transition tables it belongs to one execution."""
+        known = self._tasks if transition is None else run.memo
+        key = (self, trigger.name, operation, transition)
+        task: Task | None = known.get(key)
+        if task is None:
+            task = Task(self._table.id, trigger, partial(self._fire_queued, trigger, operation, transition))
+            known[key] = task
+        return task
+
+    async def _fire_queued(
+        self, trigger: Trigger, operation: str, transition: Transition | None, items: Sequence[Any], run: Run
+    ) -> None:
+        """`items`: the old row and the new one; for a statement, the number of its ending."""
+        if trigger.row:
+            event = self._event(operation, items[0], items[1])
+        elif transition is not None and transition.endings == items[0]:
+            event = self._event(operation)
+        else:
+            return
+        event.transition = transition
+        await self._fire_after(trigger, event, run)
 
     def _transition(self, operation: str, run: Run) -> Transition:
         found: Transition | None = run.memo.get((self._table.id, operation))
@@ -140,11 +163,21 @@ class Triggers:
         return found
 
     def capture(self, operation: str, run: Run, *, old: Iterable[Row] = (), new: Iterable[Row] = ()) -> None:
-        """Add changed rows to the transition tables that some trigger reads."""
+        """Add changed rows to the transition tables that some trigger reads. Raises: 53200."""
         if _LETTERS[operation] in self._old_tables:
-            self._transition(operation, run).old.extend(map(self._record, old))
+            self._hold(self._transition(operation, run), "old", old, run)
         if _LETTERS[operation] in self._new_tables:
-            self._transition(operation, run).new.extend(map(self._record, new))
+            self._hold(self._transition(operation, run), "new", new, run)
+
+    def _hold(self, transition: Transition, side: str, rows: Iterable[Row], run: Run) -> None:
+        if side not in transition.accounts:
+            transition.accounts[side] = run.spools.account()
+        table = transition.old if side == "old" else transition.new
+        left = iter(rows)
+        while records := [self._record(row) for row in islice(left, ROWS)]:
+            transition.accounts[side].hold(records)
+            table.extend(records)
+            yield_point()
 
     # ---- rows ------------------------------------------------------------------------------------
 
@@ -200,12 +233,11 @@ class Triggers:
         self, triggers: Sequence[Trigger], operation: str, old: Row | None, new: Row | None, run: Run
     ) -> None:
         """A row has been changed: queue those of these triggers whose WHEN holds now."""
-        event = self._event(operation, old, new)
+        routines = run.exec.session.routines
         for trigger in triggers:
-            if trigger.condition is None or await run.exec.session.routines.applies(trigger, event):
-                if trigger.old_table or trigger.new_table:
-                    event.transition = self._transition(operation, run)
-                run.after.append(Pending(self._table.id, trigger, partial(self._fire_after, trigger, event)))
+            if trigger.condition is None or await routines.applies(trigger, self._event(operation, old, new)):
+                transition = self._transition(operation, run) if trigger.old_table or trigger.new_table else None
+                run.queue(self._task(trigger, operation, transition, run), [old, new])
 
     async def _fire_after(self, trigger: Trigger, event: Event, run: Run) -> None:
         if run.redefined is not None:

@@ -7,12 +7,10 @@ snapshot and no second try.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.hashtables import key_set, table_for
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.constraints.row_security import RowTests, tests_of
@@ -27,11 +25,13 @@ from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.fastpath.onerow import DeleteByKey, OneRow, UpdateByKey, has_plain_entries
 from shardforge.sql.execute.fastpath.row_functions import update_function
+from shardforge.sql.execute.operators.basic import spooled
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.rows import acts, may_wait
 from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
+from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -77,38 +77,33 @@ class LockedSource:
             return None
         return scan if returning is None or returning.single is not None else None
 
-    async def rows(self, run: Run, *, in_turn: bool = False) -> list[tuple[bytes, Row]]:
-        """(row key, source row). Raises: Restart when a row has changed since the snapshot, and 53200.
+    async def rows(self, run: Run, *, in_turn: bool = False) -> Sequence[tuple[bytes, Row]]:
+        """(row key, source row). Raises: Restart when a row has changed since the snapshot.
 
         `in_turn`: the caller refuses a row that a trigger or function has changed, when it comes to it.
         """
-        if self.scan is not None:
-            known = await self._known(self.scan, run)
-            if not in_turn:
-                self._check_untouched((key for key, _ in each(known)), run)
-            return known
-        every = await self._source.all_rows(run)
-        found = table_for(len(every))
-        keys: list[bytes] = Pile()
-        for rows in portions(every):
-            for row in self._not_written(rows, run):
-                if (key := row[self._key]) not in found:
-                    found[key] = row
-                    keys.append(key)
-            await run.changed()
-        held = await run.transaction.lock(keys, self._strength, WaitPolicy.BLOCK)
-        for lock in each(held):
-            if lock.changed:
-                raise Restart
+        found = await (self._searched(run) if self.scan is None else self._known(self.scan, run))
         if not in_turn:
-            self._check_untouched(each(keys), run)
-        if self.met is not None:
-            await self.met.check(Pile(found[key] for key in each(keys)), run)
-        there: list[tuple[bytes, Row]] = Pile()
-        hidden = run.transaction.writes.hidden or ()
-        for portion in portions(held):
-            there += [(lock.key, found[lock.key]) for lock in portion if lock.value is not None or lock.key in hidden]
+            self._check_untouched((key for key, _ in each(found)), run)
+        if self.scan is None and self.met is not None:
+            await self.met.check(run.spools.of(row for _, row in found), run)
+        return found
+
+    async def _searched(self, run: Run) -> Sequence[tuple[bytes, Row]]:
+        """Read the source to its end, and lock its rows. Raises: Restart, once all are locked."""
+        there: Sequence[tuple[bytes, Row]] = []
+        seen, changed = KeySet(run.spools), False
+        for rows in portions(await spooled(self._source.open(run), run), BATCH_ROWS):
+            found = self._by_keys(rows, run)
             await run.changed()
+            held = await run.transaction.lock(seen.fresh(found), self._strength, WaitPolicy.BLOCK)
+            changed = changed or any(lock.changed for lock in held)
+            if not changed:
+                hidden = run.transaction.writes.hidden or ()
+                some = [(lock.key, found[lock.key]) for lock in held if lock.value is not None or lock.key in hidden]
+                there = run.spools.extended(there, some)
+        if changed:
+            raise Restart
         return there
 
     async def each(self, run: Run, change: ChangePortion) -> int:
@@ -146,7 +141,7 @@ class LockedSource:
 
         `kept` gets (key, row) of each once, or only (key,) where the table has all of the row.
         """
-        with closing(SeenKeys(run)) as seen:
+        with closing(SeenKeys(run.allowance())) as seen:
             while batch:
                 for rows in portions(batch):
                     there = await self._locked(rows, run)
@@ -169,19 +164,19 @@ class LockedSource:
 
     async def _locked(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
         """Lock the rows and return those that exist, the first of each key. Raises: Restart."""
-        found: dict[bytes, Row] = {}
-        for row in self._not_written(rows, run):
-            found.setdefault(row[self._key], row)
+        found = self._by_keys(rows, run)
         held = await run.transaction.lock(list(found), self._strength, WaitPolicy.BLOCK)
         if any(lock.changed for lock in held):
             raise Restart
         self._check_untouched(found, run)
         return {lock.key: found[lock.key] for lock in held if lock.value is not None}
 
-    def _not_written(self, rows: Sequence[Row], run: Run) -> Sequence[Row]:
-        """Without the rows that another change of the statement has had: a row changes once."""
-        written = run.written
-        return [row for row in rows if row[self._key] not in written] if written else rows
+    def _by_keys(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
+        """The first row of each key, unless another change of the statement has had it: a row changes once."""
+        found: dict[bytes, Row] = {}
+        for row in rows:
+            found.setdefault(row[self._key], row)
+        return {key: found[key] for key in run.written.absent(list(found))} if run.written else found
 
     def _check_untouched(self, keys: Iterable[bytes], run: Run) -> None:
         """Raise 27000 when a function of the condition has changed a row."""
@@ -189,11 +184,19 @@ class LockedSource:
             for key in keys:
                 check_untouched(key, run, "deleted" if self._strength is LockStrength.UPDATE else "updated")
 
-    async def _known(self, scan: TableScanOperator, run: Run) -> list[tuple[bytes, Row]]:
+    async def _known(self, scan: TableScanOperator, run: Run) -> Sequence[tuple[bytes, Row]]:
         """Lock the rows of the keys, and take their newest values. A row that fails the condition is only read."""
         keys = scan.access.keys((), run)
+        if len(keys) <= BATCH_ROWS:
+            return await self._of_keys(keys, scan, run)
+        found: Sequence[tuple[bytes, Row]] = []
+        for some in portions(keys, BATCH_ROWS):
+            found = run.spools.extended(found, await self._of_keys(some, scan, run))
+        return found
+
+    async def _of_keys(self, keys: Sequence[bytes], scan: TableScanOperator, run: Run) -> list[tuple[bytes, Row]]:
         if run.written:
-            keys = [key for key in keys if key not in run.written]
+            keys = run.written.absent(keys)
         transaction, strength = run.transaction, self._strength
         passed: dict[bytes, bytes] = {}
         if scan.filter is not None:
@@ -206,7 +209,7 @@ class LockedSource:
             keys = list(passed)
         alone = transaction.try_lock(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
         held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.EXISTING)
-        found: list[tuple[bytes, Row]] = Pile()
+        found: list[tuple[bytes, Row]] = []
         hidden = transaction.writes.hidden
         for part in parts(held):
             for lock in part:
@@ -267,7 +270,7 @@ class Update(TableOperator):
         update = update_function(node.statement, scan.node, target, has_entries=bool(indexes))
         return UpdateByKey(scan, target, indexes, update)
 
-    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
+    async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
         in_turn = self.acts or self.updater.in_turn or bool(run.transaction.writes.hidden)
         if self.acts:
@@ -277,33 +280,44 @@ class Update(TableOperator):
         found = await self._source.rows(run, in_turn=in_turn)
         if not found:
             return 0, []
-        stored = await (self._in_turn if in_turn else self._together)(found, run)
-        count = len(stored) - stored.count(None)
+        if in_turn:
+            count, combined = await self._in_turn(found, run)
+        else:
+            done = await self._together(found, run)
+            count = sum(change.new is not None for change in done) if self.target.fires else len(done)
+            combined = (new + row for (_, _, new), (_, row) in zip(done, found, strict=True) if new is not None)
         if self._returning is None or not count:
             return count, []
-        pairs = zip(each(stored), found, strict=True)
-        return count, await self._returning.rows(Pile(new + row for new, (_, row) in pairs if new is not None), run)
+        return count, await self._returning.rows(combined, run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Rows that keep their keys: what was written need not be kept to the end."""
         await self._together(found, run)
         await run.changed()
 
-    async def _together(self, found: Sequence[tuple[bytes, Row]], run: Run) -> list[Row | None]:
-        changes: list[Changed] = Pile()
+    async def _together(self, found: Sequence[tuple[bytes, Row]], run: Run) -> Sequence[Changed]:
+        changes: Sequence[Changed] = []
         for portion in portions(found):
             if changes:
                 await run.changed()
-            changes += [self._assign(key, source, run) for key, source in portion]
+            changes = run.spools.extended(changes, [self._assign(key, source, run) for key, source in portion])
         return await self.updater.many(changes, run)
 
-    async def _in_turn(self, found: Sequence[tuple[bytes, Row]], run: Run) -> list[Row | None]:
-        """Triggers that fire before a row, and functions that act, see what has become of the rows before."""
-        stored: list[Row | None] = Pile()
+    async def _in_turn(self, found: Sequence[tuple[bytes, Row]], run: Run) -> tuple[int, Iterable[Row]]:
+        """Triggers that fire before a row, and functions that act, see what has become of the rows before.
+
+        It returns how many rows were stored, and for RETURNING each of them with its source row.
+        """
+        count = 0
+        combined: Sequence[Row] = []
         for portion in portions(found):
-            stored += [await self.updater.one(self._assign(key, source, run), run) for key, source in portion]
+            for key, source in portion:
+                if (new := await self.updater.one(self._assign(key, source, run), run)) is not None:
+                    count += 1
+                    if self._returning is not None:
+                        combined = run.spools.extended(combined, [new + source])
             await run.changed()
-        return stored
+        return count, combined
 
     def _assign(self, key: bytes, source: Row, run: Run) -> Changed:
         """The row as it was, and with the assigned values in it."""
@@ -340,29 +354,31 @@ class Delete(TableOperator):
         returning = None if self._returning is None else self._returning.single
         return DeleteByKey(scan, target, self._places, returning)
 
-    async def change_rows(self, run: Run) -> tuple[int, list[Row]]:
+    async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were deleted, the RETURNING rows)."""
         if self._in_portions:
             return await self._source.each(run, self._change_portion), []
         found = await self._source.rows(run)
         if not found:
             return 0, []
-        changes: list[Changed] = Pile()
-        for portion in portions(found):
-            changes += self._gone(portion)
-            await run.changed()
-        gone = await self._deleter.many(changes, run)
+        gone = await self._deleter.many(run.spools.of(self._gone(found)), run)
         if self._returning is None or not gone:
             return len(gone), []
-        keys = key_set(change.key for change in gone) if len(gone) < len(found) else None
-        sources = Pile(source for key, source in each(found) if keys is None or key in keys)
+        sources = _sources_of(gone, found) if len(gone) < len(found) else (source for _, source in found)
         return len(gone), await self._returning.rows(sources, run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Rows that nothing else depends on."""
-        await self.target.delete(self._gone(found), run)
+        await self.target.delete(list(self._gone(found)), run)
         await run.changed()
 
-    def _gone(self, found: Sequence[tuple[bytes, Row]]) -> list[Changed]:
+    def _gone(self, found: Sequence[tuple[bytes, Row]]) -> Iterator[Changed]:
         places = self._places
-        return [Changed(key, tuple([row[place] for place in places]), None) for key, row in found]
+        return (Changed(key, tuple([row[place] for place in places]), None) for key, row in found)
+
+
+def _sources_of(gone: Sequence[Changed], found: Sequence[tuple[bytes, Row]]) -> Iterator[Row]:
+    """The source rows of some of the rows that were found. Both are in the same order."""
+    left = iter(found)
+    for change in gone:
+        yield next(source for key, source in left if key == change.key)

@@ -96,6 +96,17 @@ class Operator(ABC):
         return rows
 
 
+async def spooled(cursor: Cursor, run: Run) -> Sequence[Row]:
+    """Every row of a cursor, in a file if memory is short. It closes the cursor."""
+    rows: Sequence[Row] = []
+    try:
+        while (batch := await cursor.next(ALL_ROWS)) is not None:
+            rows = run.spools.extended(rows, batch)
+    finally:
+        cursor.close()
+    return rows
+
+
 def goal_of_left(goal: int, run: Run) -> int:
     """The goal for a source of which one row may make many, as the left side of a join."""
     return 1 if run.stops and goal < ALL_ROWS else goal
@@ -115,7 +126,7 @@ class Change(Operator):
         """Whether rows are written one by one, as functions that are called for the next ones may look for them."""
 
     @abstractmethod
-    async def change(self, run: Run) -> tuple[int, list[Row]]:
+    async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
 
     def open(self, run: Run) -> Cursor:
@@ -319,7 +330,8 @@ class _Materialized(Staged):
         self._run = run
         self._cursor: Cursor | None = None
         self._kept: list[list[Row]] | None = None
-        self._room = run.exec.work_memory // 4
+        self._size = 0
+        """The bytes of `_kept`, until that is complete."""
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         run = self._run
@@ -336,15 +348,26 @@ class _Materialized(Staged):
             self.ended = True
             if self._kept is not None:
                 run.memo[self._operator] = self._kept
+                self._size = 0
         elif self._kept is not None:
             size = size_of_rows(batch)
-            if size <= self._room and size <= run.exec.budget.room:
-                self._room -= size
+            if self._size + size <= run.exec.work_memory // 4 and size <= run.exec.budget.room:
+                self._size += size
                 run.account.hold_bytes(size)
                 self._kept.append(batch)
             else:
-                self._kept = None
+                self._forget()
         return one_batch(batch or [])
+
+    def _forget(self) -> None:
+        """Incomplete rows must not stay on the account: they would add up over the executions."""
+        if self._size:
+            self._run.account.keep_bytes(-self._size)
+        self._kept, self._size = None, 0
+
+    def close(self) -> None:
+        self._forget()
+        super().close()
 
 
 class Append(Operator):

@@ -164,7 +164,7 @@ class _Recursion(Cursor):
         self._step = step
         self._run = run
         self._key_of = row_key_function(cte.types)
-        self._seen = None if cte.union_all else SeenKeys(run)
+        self._seen = None if cte.union_all else SeenKeys(run.allowance())
         self._accounts = [Account(run)]
         """The accounts of the working table that is read, and of the one that is made."""
         self._last: KeptRows | None = None

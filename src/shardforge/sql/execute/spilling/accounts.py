@@ -39,6 +39,14 @@ class Allowance:
         self.used += size
         self._draw(self.used - self.used % STEP_BYTES)
 
+    def abandon(self, size: int) -> None:
+        """Count so many bytes less, for a finalizer: nobody is woken."""
+        self.used -= size
+        drawn = self.used - self.used % STEP_BYTES
+        if drawn < self._drawn:
+            self.budget.statements -= self._drawn - drawn
+            self._drawn = drawn
+
     def end(self) -> None:
         """The statement is over. The budget must not wait until the collector finds what it has left."""
         self._draw(0)
@@ -101,6 +109,11 @@ class Account:
         self.release()
         if self._file is not None:
             self._file.close()
+
+    def abandon(self) -> None:
+        """As `release`, for a finalizer, which may run on another thread and so must wake nobody."""
+        self._allowance.abandon(self._size)
+        self._size = 0
 
     def hold(self, rows: Sequence[Any]) -> None:
         """Keep rows that cannot go to disk. It may wait. Raises: 53200."""

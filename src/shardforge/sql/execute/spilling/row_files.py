@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, free_later, yield_point
-from shardforge.sql.execute.context import Account
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import Piece, SpillFile
 

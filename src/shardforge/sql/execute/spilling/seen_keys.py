@@ -11,14 +11,18 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, MutableMapping, Sequence
 from heapq import merge
-from typing import Final
+from typing import Any, Final, TypeAlias, TypeVar
 
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.hashtables import ENTRY_BYTES, roomy
 from shardforge.scheduler.yielding import each, yield_point
-from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.sql.execute.spilling.sizes import size_of, size_of_rows
 from shardforge.storage.spill import Piece, SpillFile
+
+T = TypeVar("T")
+Key: TypeAlias = Any
+"""A row or a single value, which can be hashed and pickled."""
 
 BLOCK_BYTES: Final = 16 * 1024
 """The keys of a block take about so much memory. It is little, because a block is read for a single key."""
@@ -39,9 +43,9 @@ class _KeyFile:
         """The first hash of each block."""
         self._offsets = array("q", [0])
 
-    def fill(self, keys: Iterable[Row]) -> None:
+    def fill(self, keys: Iterable[Key]) -> None:
         """Write keys that come in order."""
-        block: list[Row] = []
+        block: list[Key] = []
         size = 0
         for key in keys:
             if size >= BLOCK_BYTES and hash(key) != hash(block[-1]):
@@ -52,14 +56,14 @@ class _KeyFile:
         self._write(block)
         self.file.flush()
 
-    def _write(self, block: list[Row]) -> None:
+    def _write(self, block: list[Key]) -> None:
         piece = self.file.write(pickle.dumps(block, pickle.HIGHEST_PROTOCOL))
         self._firsts.append(hash(block[0]))
         self._offsets.append(piece.offset + piece.size)
         self.count += len(block)
         yield_point()
 
-    def _blocks(self, numbers: Sequence[int]) -> Iterator[list[Row]]:
+    def _blocks(self, numbers: Sequence[int]) -> Iterator[list[Key]]:
         offsets = self._offsets
         for start in range(0, len(numbers), BLOCKS_READ):
             some = numbers[start : start + BLOCKS_READ]
@@ -67,11 +71,11 @@ class _KeyFile:
                 yield pickle.loads(data)
                 yield_point()
 
-    def __iter__(self) -> Iterator[Row]:
+    def __iter__(self) -> Iterator[Key]:
         for block in self._blocks(range(len(self._firsts))):
             yield from block
 
-    def among(self, keys: set[Row]) -> set[Row]:
+    def among(self, keys: set[Key]) -> set[Key]:
         """Those of the keys that it has."""
         numbers = {bisect_right(self._firsts, hash(key)) - 1 for key in each(keys)} - {-1}
         return {key for block in self._blocks(sorted(numbers)) for key in block if key in keys}
@@ -80,17 +84,17 @@ class _KeyFile:
 class SeenKeys:
     """The keys that one execution has met. It has to be closed."""
 
-    def __init__(self, run: Run) -> None:
-        self._run = run
-        self._newest: MutableMapping[Row, None] = {}
-        self._uncounted: list[Row] = []
-        self._account = Account(run)
+    def __init__(self, allowance: Allowance) -> None:
+        self._allowance = allowance
+        self._newest: MutableMapping[Key, None] = {}
+        self._uncounted: list[Key] = []
+        self._account = Account(allowance)
         self._files: list[_KeyFile] = []
         """Each has over twice as many keys as the next one, so they are few."""
         self._filter = bytearray()
-        self._filter_account = Account(run)
+        self._filter_account = Account(allowance)
 
-    def fresh(self, keys: Sequence[Row], rows: Sequence[Row]) -> list[Row]:
+    def fresh(self, keys: Sequence[Key], rows: Sequence[T]) -> list[T]:
         """The rows whose keys are new. These are seen from now on."""
         newest, new_keys = self._newest, self._uncounted
         stored = self._stored(keys) if self._files else ()
@@ -100,30 +104,45 @@ class SeenKeys:
                 newest[key] = None
                 new_keys.append(key)
                 found.append(row)
+        self._count()
+        return found
+
+    def add(self, keys: Sequence[Key]) -> None:
+        """See these keys from now on. No file is read, so one that was seen before may be kept twice."""
+        self._newest.update(dict.fromkeys(keys))
+        self._uncounted += keys
+        self._count()
+
+    def among(self, keys: Sequence[Key]) -> set[Key]:
+        """Those of the keys that were seen."""
+        found = {key for key in keys if key in self._newest}
+        return found | self._stored(keys) if self._files else found
+
+    def _count(self) -> None:
+        new_keys = self._uncounted
         if len(new_keys) >= KEYS_COUNTED:
-            self._newest = roomy(newest)
+            self._newest = roomy(self._newest)
             self._account.keep_bytes(size_of_rows(new_keys) + ENTRY_BYTES * len(new_keys))
             new_keys.clear()
             if self._account.is_full:
                 self._spill()
-        return found
 
-    def _stored(self, keys: Sequence[Row]) -> set[Row]:
+    def _stored(self, keys: Sequence[Key]) -> set[Key]:
         """Those of the keys that are in files."""
         bits, newest = self._filter, self._newest
-        doubtful: set[Row] = set()
+        doubtful: set[Key] = set()
         for key in each(keys):
             place, mask = self._bits_of(key)
             if bits[place] & mask == mask and key not in newest:
                 doubtful.add(key)
-        stored: set[Row] = set()
+        stored: set[Key] = set()
         for file in self._files:
             if doubtful:
                 stored |= file.among(doubtful)
                 doubtful -= stored
         return stored
 
-    def _bits_of(self, key: Row) -> tuple[int, int]:
+    def _bits_of(self, key: Key) -> tuple[int, int]:
         """A byte of the filter, and the bits that a key sets in it."""
         rest, place = divmod(hash(key), len(self._filter))
         return place, 1 << (rest & 7) | 1 << (rest >> 3 & 7) | 1 << (rest >> 6 & 7)
@@ -131,7 +150,7 @@ class SeenKeys:
     def _spill(self) -> None:
         """Write the newest keys into one file with those of the small files."""
         if not self._filter:
-            self._filter = bytearray(min(self._run.exec.work_memory // 16 + 1, FILTER_BYTES_MAX))
+            self._filter = bytearray(min(self._allowance.limit // 16 + 1, FILTER_BYTES_MAX))
             self._filter_account.keep_bytes(len(self._filter))
         for key in each(self._newest):
             place, mask = self._bits_of(key)
@@ -142,7 +161,7 @@ class SeenKeys:
             kept -= 1
             count += files[kept].count
         small = files[kept:]
-        files.append(_KeyFile(self._run.exec.spill.file()))
+        files.append(_KeyFile(self._allowance.spill.file()))
         files[-1].fill(merge(in_order(self._newest, hash), *small, key=hash))
         del files[kept:-1]
         for file in small:

@@ -1,0 +1,155 @@
+"""The lists and sets that grow with the rows of a change. Short ones are plain, and long ones can go to files.
+
+    rows = spools.of(items)
+    rows = spools.extended(rows, more)
+
+So one piece of code changes three rows and three million, in the same order of steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Any, Final, TypeVar
+from weakref import WeakSet
+
+from shardforge.scheduler.budget import Budget
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import ROWS, yield_point
+from shardforge.sql.execute.spilling.accounts import Account, Allowance
+from shardforge.sql.execute.spilling.seen_keys import SeenKeys
+from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Spool
+from shardforge.storage.spill import SpillSpace
+
+T = TypeVar("T")
+
+LOOKUP_PART: Final = 4
+"""A set of keys, or a group, has a quarter of the limit to itself: it gets slow where lists have left it no room."""
+
+
+class Spools:
+    """Makes the lists of one statement, or of a transaction's deferred work. They share `limit` bytes."""
+
+    __slots__ = ("_accounts", "_allowance", "_budget", "_limit", "_open", "_spill")
+
+    def __init__(self, limit: int, budget: Budget, spill: SpillSpace) -> None:
+        self._limit = limit
+        self._budget = budget
+        self._spill = spill
+        self._allowance: Allowance | None = None
+        self._accounts: list[Account] = []
+        self._open: WeakSet[Any] | None = None
+
+    def of(self, items: Iterable[T]) -> Sequence[T]:
+        """`list(items)`. Raises 53100, 53400 and StorageError."""
+        return self.extended([], items)
+
+    def extended(self, items: Sequence[T], more: Iterable[T]) -> Sequence[T]:
+        """`items += more`, where `items` is a list or comes from here. Raises as `of`."""
+        if not isinstance(items, list):
+            assert isinstance(items, Spool), "it comes from here"
+            items.extend(more)
+            return items
+        left = iter(more)
+        while len(items) <= FEW_ITEMS:
+            full = len(items) + ROWS
+            items.extend(islice(left, ROWS))
+            if len(items) < full and len(items) <= FEW_ITEMS:
+                return items
+            yield_point()
+        if self._allowance is None:
+            self._allowance = Allowance(self._limit, self._budget, self._spill)
+        spool = Spool(Account(self._allowance))
+        self._note(spool)
+        spool.extend(items)
+        spool.extend(left)
+        return spool
+
+    def groups(self, items: Sequence[T], most: int) -> Iterable[Sequence[T]]:
+        """The items, as many at a time as fit into memory, up to about `most`."""
+        return [items] if len(items) <= FEW_ITEMS else self._groups(items, most)
+
+    def _groups(self, items: Sequence[T], most: int) -> Iterator[Sequence[T]]:
+        account = Account(self._for_lookups())
+        group: list[T] = Pile()
+        for start in range(0, len(items), FEW_ITEMS):
+            some = items[start : start + FEW_ITEMS]
+            group.extend(some)
+            if not account.keep(some) or len(group) >= most or start + FEW_ITEMS >= len(items):
+                yield group
+                group = Pile()
+                account.release()
+            yield_point()
+
+    def seen_keys(self) -> SeenKeys:
+        """An empty set for many keys."""
+        seen = SeenKeys(self._for_lookups())
+        self._note(seen)
+        return seen
+
+    def account(self) -> Account:
+        """An account with the whole limit to itself, for rows that cannot go to a file."""
+        self._accounts.append(Account(Allowance(self._limit, self._budget, self._spill)))
+        return self._accounts[-1]
+
+    def _for_lookups(self) -> Allowance:
+        return Allowance(self._limit // LOOKUP_PART, self._budget, self._spill)
+
+    def _note(self, made: object) -> None:
+        if self._open is None:
+            self._open = WeakSet()
+        self._open.add(made)
+
+    def close(self) -> None:
+        """Nothing will be read any more. An error's traceback would keep the files until the collector finds it."""
+        for account in self._accounts:
+            account.close()
+        if self._open is not None:
+            for made in list(self._open):
+                made.close()
+
+
+class KeySet:
+    """A set of any number of keys."""
+
+    __slots__ = ("_earlier", "_newest", "_spools")
+
+    def __init__(self, spools: Spools) -> None:
+        self._spools = spools
+        self._newest: dict[Any, None] = {}
+        self._earlier: SeenKeys | None = None
+
+    def __bool__(self) -> bool:
+        return self._earlier is not None or bool(self._newest)
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._newest or (self._earlier is not None and bool(self._earlier.among([key])))
+
+    def add(self, key: object) -> None:
+        """Add a key. Raises as `Spools.of`."""
+        self._newest[key] = None
+        if len(self._newest) > FEW_ITEMS:
+            if self._earlier is None:
+                self._earlier = self._spools.seen_keys()
+            self._earlier.add(list(self._newest))
+            self._newest = {}
+            yield_point()
+
+    def update(self, keys: Iterable[Any]) -> None:
+        """Add keys."""
+        for key in keys:
+            self.add(key)
+
+    def absent(self, keys: Sequence[T]) -> list[T]:
+        """Those of a batch of keys that it does not have. Its files are read once for all of them."""
+        found = [key for key in keys if key not in self._newest]
+        if self._earlier is None:
+            return found
+        known = self._earlier.among(found)
+        return [key for key in found if key not in known]
+
+    def fresh(self, keys: Iterable[T]) -> list[T]:
+        """Add a batch of keys, and return the new ones, each once."""
+        found = self.absent(list(dict.fromkeys(keys)))
+        self.update(found)
+        return found
