@@ -51,6 +51,10 @@ FILLINGS_MAX = 2
 """Tables that are filled at once; others wait."""
 RETRY_SECONDS = 10.0
 """A table that could not be filled is left alone for so long."""
+SMALL_FILE_BYTES = 16 << 20
+"""A file up to this size stays, however little of it is used."""
+SHRUNK = 4
+"""A table or the file has shrunk when less than one part in so many is left."""
 
 log = logging.getLogger("shardforge.columns")
 
@@ -93,6 +97,9 @@ class ColumnarCopy:
         self._filling = asyncio.Semaphore(FILLINGS_MAX)
         self._preparing: dict[int, asyncio.Task[None]] = {}
         self._failed_at: dict[int, float] = {}
+        self._answering = 0
+        self._freed = self.was_stored
+        """Whether many rows may have left the file since it was last measured."""
 
     def now(self) -> float:
         """Seconds of the monotonic clock."""
@@ -131,7 +138,38 @@ class ColumnarCopy:
             self._failed_at.clear()
             database, self._database, self.stored = self._database, None, {}
             if database is not None:
+                self.was_stored &= not remove
                 await database.close(remove=remove)
+
+    async def takes_space(self) -> bool:
+        """Whether its file is large enough to be looked after."""
+        return self._database is not None and await self._database.file_bytes() > SMALL_FILE_BYTES
+
+    async def shrink(self) -> None:
+        """Remove a file that is mostly unused, at a moment when nobody needs it. Its tables are copied again.
+
+        DuckDB fills free blocks again, but gives back only those at the file's end.
+        """
+        database = self._database
+        if database is None or not self._freed or self._is_in_use():
+            return
+        self._freed = False
+        try:
+            used = await database.used_bytes()
+        except Exception as error:
+            if not is_expected(error):
+                raise
+            log.debug("the columnar copy is not measured now: %s", logged(error))
+            self._freed = True
+            return
+        if await database.file_bytes() > max(SMALL_FILE_BYTES, SHRUNK * used):
+            self._freed = self._is_in_use()
+            if not self._freed:
+                log.info("the columnar copy is given up, because most of its rows are gone")
+                await self.close(remove=True)
+
+    def _is_in_use(self) -> bool:
+        return bool(self._answering or self._preparing)
 
     def _lock(self, number: int) -> asyncio.Lock:
         """Held while a table is folded, put to rest or dropped, and while a reader of it begins."""
@@ -215,7 +253,7 @@ class ColumnarCopy:
         database = await self.open()
         stored = self.stored.get(number)
         if stored is None or stored.definition != definition_of(table):
-            stored = Stored("", Timestamp(0), frozenset())
+            stored = Stored("", Timestamp(0), frozenset(), 0)
         absent, since = stored.absent, stored.read_at
         while True:
             copy = TableCopy(table, absent)
@@ -249,6 +287,7 @@ class ColumnarCopy:
             else:
                 async with await self._workers.take() as work:
                     filled = await filling.by_worker(work, since)
+            self._freed |= number in self.stored
             self.stored[number] = filled.stored
             copy.changes, copy.recent = changes, RecentChanges(filled.unchanged_since)
             if at == snapshot:
@@ -304,7 +343,15 @@ class ColumnarCopy:
         changes.taken()
         copy.rows += len(found.new) - len(found.old)
         copy.recent.note(changes.since, found.keys)
+        self._note_rows(number_of(copy.table), copy.rows)
         return changes.since
+
+    def _note_rows(self, number: int, rows: int) -> None:
+        stored = self.stored[number]
+        shrunk = SHRUNK * rows < stored.rows
+        if shrunk or rows > stored.rows:
+            self.stored[number] = stored._replace(rows=rows)
+            self._freed |= shrunk
 
     async def rest(self, number: int) -> None:
         """Watch a table no more."""
@@ -325,6 +372,7 @@ class ColumnarCopy:
             self._release(number)
             self.stored.pop(number, None)
             self.asked_at.pop(number, None)
+            self._freed = True
             try:
                 await self._database.write(partial(drop, number))
             except Exception as error:
@@ -343,6 +391,8 @@ class ColumnarCopy:
         is none to come. Raises NotCopiedError, and what DuckDB raises.
         """
         async with AsyncExitStack() as resources:
+            self._answering += 1
+            resources.callback(self._answered)
             async with self._running:
                 database, reader = await self._begun(tables, viewer)
                 batches = database.answer(reader, sql, None if surely else self._spill)
@@ -350,6 +400,9 @@ class ColumnarCopy:
                 await anext(batches)
             async for batch in batches:
                 yield batch
+
+    def _answered(self) -> None:
+        self._answering -= 1
 
     async def _begun(self, tables: Sequence[Table], viewer: Viewer) -> tuple[Database, Reader]:
         """A connection to the copy whose state is a transaction's view."""

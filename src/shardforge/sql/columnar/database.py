@@ -128,6 +128,15 @@ class Database:
             self._writes += 1
             self._idle = []
 
+    async def file_bytes(self) -> int:
+        """The size of its file and of that file's log; 0 in memory."""
+        return 0 if self._directory is None else await self.run(partial(_file_bytes, self._directory))
+
+    async def used_bytes(self) -> int:
+        """Free the blocks of removed rows, and return the bytes of the others. Raises what DuckDB raises."""
+        idle, self._idle = self._idle, []
+        return await self.run(partial(_used_bytes, self._connection, idle))
+
     # ---- reading ---------------------------------------------------------------------------------
 
     async def reader(self, overlays: Sequence[Overlay]) -> Reader:
@@ -278,6 +287,22 @@ def _close(connection: Cursor, removed: Path | None) -> None:
     connection.close()
     if removed is not None:
         shutil.rmtree(removed, ignore_errors=True)
+
+
+def _file_bytes(directory: Path) -> int:
+    size = 0
+    for file in directory.glob("copy-*"):
+        with suppress(OSError):  # the log comes and goes
+            size += file.stat().st_size
+    return size
+
+
+def _used_bytes(connection: Cursor, idle: Sequence[Cursor]) -> int:
+    for reader in idle:
+        reader.close()
+    with connection.cursor() as cursor:
+        cursor.execute("CHECKPOINT; SELECT sum(used_blocks * block_size) FROM pragma_database_size()")
+        return int(cursor.fetchall()[0][0])
 
 
 def _begin(connection: Cursor, overlays: Sequence[Overlay]) -> Cursor:

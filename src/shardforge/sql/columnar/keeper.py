@@ -18,7 +18,7 @@ from shardforge.sql.bulk.sources import estimated_rows
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.columnar.copy import ColumnarCopy
+from shardforge.sql.columnar.copy import SHRUNK, ColumnarCopy
 from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, logged
 from shardforge.sql.columnar.table_copy import definition_of
@@ -30,6 +30,9 @@ TICK_SECONDS = 0.25
 """The node is quiet when nothing was committed for so long, and no transaction is open."""
 FOLD_SECONDS = 10.0
 """After a commit, tables are folded within this time, so that old versions of their rows can go."""
+SHRINK_SECONDS = 30.0
+SHRINK_BUSY_SECONDS = 600.0
+"""How often it looks for space to give back: when the node is quiet, and when it never is."""
 ASKED_SECONDS = 3600.0
 """For so long after a query has asked for a table, it is watched whatever that costs."""
 UNASKED_CHANGES: Final = 1000
@@ -63,6 +66,8 @@ class Keeper:
         self._looked: dict[int, int] = {}
         """For each table that was looked at: how many rows had been inserted by then."""
         self._ahead: asyncio.Task[None] | None = None
+        self._measured = (0, 0)
+        """The last timestamp, and the entries applied here, when the resting tables were last measured."""
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -71,6 +76,7 @@ class Keeper:
             self._ahead = asyncio.create_task(self._resume(), name="columnar copy")
         before = folded = self._commits()
         surveyed, fold_at, was_quiet = -1, copy.now() + FOLD_SECONDS, False
+        shrunk_at = copy.now()
         try:
             while True:
                 await self._clock.sleep(TICK_SECONDS)
@@ -88,6 +94,9 @@ class Keeper:
                     if last != folded or not self._is_alone():  # its tables keep old versions at all nodes
                         await self._fold(busy=not was_quiet)
                     folded, fold_at, was_quiet = last, copy.now() + FOLD_SECONDS, False
+                if copy.is_open and copy.now() - shrunk_at >= (SHRINK_SECONDS if quiet else SHRINK_BUSY_SECONDS):
+                    surveyed = -1 if await self._shrink() else surveyed
+                    shrunk_at = copy.now()
         finally:
             await self._stop_survey()
 
@@ -125,6 +134,31 @@ class Keeper:
             for number, stored in list(self._copy.stored.items()):
                 if number not in tables or definition_of(tables[number]) != stored.definition:
                     await self._copy.drop(number)
+                    self._looked.pop(number, None)
+
+    async def _shrink(self) -> bool:
+        """Give back the space of rows that are gone; whether the whole copy went with it."""
+        if await self._copy.takes_space():
+            await self._drop_emptied()
+            await self._copy.shrink()
+        if not self._copy.is_open:
+            self._looked.clear()
+        return not self._copy.is_open
+
+    async def _drop_emptied(self) -> None:
+        """Remove the resting tables that have lost most of their rows: no feed tells them."""
+        copy, coordinator = self._copy, self._coordinator
+        state = coordinator.oracle.last, sum(replica.applied for replica in coordinator.client.host.live)
+        if state == self._measured:
+            return
+        self._measured = state
+        await self._drop_outdated()
+        for number, table in self._tables().items():
+            enough = copy.stored[number].rows // SHRUNK if number in copy.stored else 0
+            if enough and number not in copy.watched:
+                rows = await self._estimated_rows(table, enough)
+                if rows is not None and rows < enough and number not in copy.watched:
+                    await copy.drop(number)
                     self._looked.pop(number, None)
 
     # ---- copying ahead ---------------------------------------------------------------------------
@@ -169,9 +203,12 @@ class Keeper:
                     await asyncio.wait([task])
 
     async def _is_large(self, table: Table) -> bool:
+        rows = await self._estimated_rows(table, AHEAD_ROWS)
+        return (self._copy.rows_of(table) if rows is None else rows) >= AHEAD_ROWS
+
+    async def _estimated_rows(self, table: Table, enough: int) -> int | None:
         try:
-            rows = await estimated_rows(self._coordinator, table, enough=AHEAD_ROWS)
+            return await estimated_rows(self._coordinator, table, enough=enough)
         except DatabaseError as error:
             log.debug("the size of table %s is not known: %s", table.name, logged(error))
-            return False
-        return (self._copy.rows_of(table) if rows is None else rows) >= AHEAD_ROWS
+            return None

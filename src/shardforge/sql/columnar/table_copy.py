@@ -37,12 +37,17 @@ class Stored(NamedTuple):
     """Rows up to this timestamp have their fingerprints; 0: none has."""
     absent: frozenset[int]
     """Columns with values that DuckDB cannot hold."""
+    rows: int
+    """The most rows that it has had since it was filled, or last found to have shrunk."""
 
 
 def stored_tables(cursor: duckdb.DuckDBPyConnection) -> dict[int, Stored]:
     """The tables that the database has, by their numbers."""
-    rows = cursor.execute("SELECT number, definition, read_at, absent FROM copied").fetchall()
-    return {number: Stored(definition, read_at, frozenset(absent)) for number, definition, read_at, absent in rows}
+    found = cursor.execute(
+        "SELECT number, definition, read_at, absent, estimated_size"
+        " FROM copied JOIN duckdb_tables() ON table_name = 't' || number"
+    ).fetchall()
+    return {number: Stored(digest, at, frozenset(absent), rows) for number, digest, at, absent, rows in found}
 
 
 def drop(number: int, cursor: duckdb.DuckDBPyConnection) -> None:
@@ -95,7 +100,7 @@ class TableCopy:
         cursor.execute(f"DELETE FROM copied WHERE number = {number}")
         cursor.execute(f"INSERT INTO copied VALUES ({number}, '{self.definition}', {read_at}, {sorted(self.absent)})")
         ((self.rows,),) = cursor.execute(f"SELECT count(*) FROM {self.name}").fetchall()
-        return Stored(self.definition, read_at, self.absent)
+        return Stored(self.definition, read_at, self.absent, self.rows)
 
     def values(self, columns: Sequence[int]) -> str:
         """Columns of a block of rows as the copy has them."""

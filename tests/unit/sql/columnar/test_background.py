@@ -10,7 +10,8 @@ from numpy import array, uint64
 
 from shardforge.sql.bulk.columns import fingerprints
 from shardforge.sql.bulk.workers import InPlace, Workers
-from shardforge.sql.columnar import filling, keeper
+from shardforge.sql.columnar import copy as copying
+from shardforge.sql.columnar import database, filling, keeper
 from shardforge.sql.columnar.table_copy import TableCopy
 from shardforge.txn.feeds import change_watcher
 from tests.inprocess import MEMORY, run, running_node, session_of
@@ -221,6 +222,64 @@ def test_a_damaged_file_is_thrown_away(tmp_path, inserted, start):
     file.write_bytes(data)
     on_node(test, tmp_path)
     assert inserted == [ROWS, ROWS]
+
+
+WIDE = (
+    "CREATE TABLE wide AS SELECT g id, repeat(md5(g::text), 200) body FROM generate_series(1, 2000) g",
+    "SELECT min(body) FROM wide",
+)
+
+
+def file_bytes(directory):
+    return database._file_bytes(directory / "columns")
+
+
+@pytest.fixture
+def shrinking(monkeypatch):
+    monkeypatch.setattr(copying, "SMALL_FILE_BYTES", 3 << 20)
+    monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.02)
+    monkeypatch.setattr(keeper, "SHRINK_SECONDS", 0.02)
+
+
+@pytest.mark.usefixtures("shrinking")
+@pytest.mark.parametrize(
+    ("statement", "state"),
+    [
+        *[("DELETE FROM wide", state) for state in ("watched", "resting", "stopped")],
+        ("TRUNCATE wide", "watched"),
+        ("DROP TABLE wide", "stopped"),
+    ],
+)
+def test_the_file_gives_back_the_space_of_an_emptied_table(tmp_path, statement, state):
+    async def test(node, session):
+        if state == "watched":
+            await run(session, WIDE[1])
+        if state != "stopped":
+            await run(session, statement)
+        await until(lambda: file_bytes(tmp_path) <= copying.SMALL_FILE_BYTES)
+        await columns_agree(node, session)
+
+    on_node(doing(*WIDE, *LOAD, REPORT), tmp_path)
+    assert file_bytes(tmp_path) > copying.SMALL_FILE_BYTES
+    if state == "stopped":
+        on_node(doing(statement), tmp_path, enabled=False)
+    on_node(test, tmp_path)
+
+
+@pytest.mark.usefixtures("shrinking")
+def test_a_resting_table_that_has_half_of_its_rows_stays_in_the_file(tmp_path, monkeypatch):
+    looks, shrink = [], keeper.Keeper._shrink
+
+    async def noted(self):
+        looks.append(await shrink(self))
+
+    async def test(node, _):
+        await until(lambda: looks)
+        assert node.instance.columnar.copy.stored
+
+    on_node(doing(*WIDE, "DELETE FROM wide WHERE id % 2 = 0"), tmp_path)
+    monkeypatch.setattr(keeper.Keeper, "_shrink", noted)
+    on_node(test, tmp_path)
 
 
 def test_a_fingerprint_depends_on_the_key_and_the_timestamp_alone():
