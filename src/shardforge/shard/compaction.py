@@ -5,7 +5,7 @@ split shard, dropped tables, and deleted rows. So a compaction is asked for:
 
     at once       after a split, and when a span was emptied
     by count      when versions and intents were removed, half as many as stay; on a nearly full disk, after any
-    when idle     after many were removed, as scans have to step over them until then
+    when idle     after many were removed, as scans have to step over them until then; by count for small shards too
     at the start  for files in which nothing counts any more, as a stop may have come before one of the others
 """
 
@@ -28,8 +28,13 @@ REST: Final = 4
 """A compaction that found no room, or that a count asked for, is followed by a pause so many times as long."""
 WORTHWHILE_BYTES: Final = 8 << 20
 """Files that are smaller together are compacted only where the disk lacks space."""
+WORTHWHILE_IDLE_BYTES: Final = 256 << 10
+"""The same for a shard that is idle after versions were collected. Hundreds of small shards add up."""
 MANY_KEYS: Final = 10_000
 """A scan takes milliseconds to step over so many removed keys."""
+_VERSIONS: Final = b"v"
+_INTENTS: Final = b"i"
+"""Two of `mvcc.KINDS`."""
 
 
 class Compactor:
@@ -63,6 +68,11 @@ class Compactor:
         """Whether the engine holds more than it will soon."""
         return self._task is not None and not self._task.done()
 
+    @property
+    def settled(self) -> bool:
+        """Whether all but a few of the removed keys are compacted."""
+        return self._removed < MANY_KEYS and not self.busy
+
     def want(self, spans: Sequence[Bounds]) -> None:
         """Have spans of the engine compacted in the background."""
         self._wanted += [span for span in spans if span not in self._wanted]
@@ -82,10 +92,16 @@ class Compactor:
             self._looked = True
             self.want(await self._blocking.run(self._machine.engine.dead_spans))
         idle, self._applied = self._applied == self._machine.applied, self._machine.applied
-        if not self._removed or self.busy or self._clock.monotonic_ns() < self._rest_until_ns:
+        if not self._removed or self.busy:
             return
-        metrics = self._machine.statistics()
-        much = 2 * self._removed > metrics.get("keys_estimate", 0) and metrics.get("sst_bytes", 0) > WORTHWHILE_BYTES
+        metrics, collected = self._machine.statistics(), _VERSIONS in self._removed_spans
+        ended = idle and collected
+        worthwhile = metrics.get("sst_bytes", 0) > (WORTHWHILE_IDLE_BYTES if ended else WORTHWHILE_BYTES)
+        much = worthwhile and 2 * self._removed > metrics.get("keys_estimate", 0)
+        if self._clock.monotonic_ns() < self._rest_until_ns and not (ended and much):
+            return
+        if much and collected and not lacks_space:  # the intents of deletions have no values, and were not counted
+            self._removed_spans[_INTENTS] = _INTENTS, _INTENTS + b"\xff"
         if much or lacks_space or (idle and self._removed >= MANY_KEYS):
             self.want([(low, high + b"\x00") for low, high in self._removed_spans.values()])
             self._removed, self._removed_spans = 0, {}

@@ -481,10 +481,19 @@ class Garbage(NamedTuple):
 
     keys: list[bytes]
     resume: bytes | None
+    retained: int
+    """The horizon at which the rest can go that commits up to `until` have replaced or deleted; 0: there is none."""
 
 
 def garbage(
-    reader: Reader, start: bytes, end: bytes, horizon: int, pairs_max: int = 10_000, *, run_preemptible: bool = False
+    reader: Reader,
+    start: bytes,
+    end: bytes,
+    horizon: int,
+    pairs_max: int = 10_000,
+    *,
+    until: int = 0,
+    run_preemptible: bool = False,
 ) -> Garbage:
     """Find versions that no reader at or after `horizon` sees, looking at up to `pairs_max` pairs.
 
@@ -495,19 +504,26 @@ def garbage(
     visible = _pack_u64(_TOP - (horizon << 1 | 1))
     keys: list[bytes] = []
     current, settled = b"", False
-    looked = 0
+    looked = retained = replaced_at = 0
     for engine_key, _ in _suffixed_pairs(reader, b"v", start, end, reverse=False):
         key = engine_key[1:-8]
         if key != current:
             if looked >= pairs_max and current:
-                return Garbage(keys, key)
-            current, settled = key, False
+                return Garbage(keys, key, retained)
+            current, settled, replaced_at = key, False, 0
         looked += 1
         if run_preemptible and not looked % LOOKED_AT_ONCE:
             yield_point()
-        if engine_key[-8:] < visible or not start <= key < end:
+        if not start <= key < end:
             continue
-        if settled or not engine_key[-1] & 1:
-            keys.append(engine_key)
-        settled = True
-    return Garbage(keys, None)
+        if replaced_at:
+            retained = max(retained, replaced_at)
+        if engine_key[-8:] >= visible:
+            if settled or not engine_key[-1] & 1:
+                keys.append(engine_key)
+            settled = True
+        elif until > horizon and seen_by(engine_key, until):
+            replaced_at = (_TOP - _unpack_u64(engine_key[-8:])[0]) >> 1
+            if not is_row(engine_key):
+                retained = max(retained, replaced_at)
+    return Garbage(keys, None, retained)

@@ -81,7 +81,6 @@ async def test_a_sweep_leaves_stones_too_and_later_ones_lift_them(monkeypatch):
         table = Table(node)
         await table.change(*FILL, "DELETE FROM t")
         before, collector = table.versions(), table.garbage
-        collector._unswept.clear()
         table.shard.garbage.clear()  # as after a restart
         collector._retention_us = 0
         shard = table.shard
@@ -90,7 +89,7 @@ async def test_a_sweep_leaves_stones_too_and_later_ones_lift_them(monkeypatch):
         assert 0 < len(after) < len(before) / 10
         assert longest_run(before, after) < len(before) / 4
         assert await run(table.session, "SELECT * FROM t") == []
-        assert collector._unswept[table.shard.replica.id] > table.store.oracle.last
+        assert shard.replica.id in collector._with_stones
         await collector.sweep(shard)
         assert await table.collected() == []
 

@@ -6,6 +6,7 @@ snapshot in the cluster and, while the queue is short, the retention time. A `sw
 know: versions from before this node led the shard, and those that very large transactions have replaced.
 
 Where much is collected, a few entries are put off, as stepping stones (`shard/sweep.py`).
+The horizon follows the last timestamp. So in an idle cluster the collector allocates one when garbage has come of age.
 
 Collecting is a replicated command that names engine keys, deferred so that it rides with other commands.
 Invariant: of each key, the newest version at or before the horizon stays, unless it is a tombstone.
@@ -26,10 +27,10 @@ from shardforge.ids import INFINITY, ShardId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import due, free_tree_later, tried
-from shardforge.shard.command import Collect, KeyValue, Outcome
+from shardforge.shard.command import Collect, KeyValue
 from shardforge.shard.descriptor import Span
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.sweep import STONES_US, is_much, is_stone, sweep_step
+from shardforge.shard.sweep import STONES_US, Sweep, is_stone
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Outline
@@ -49,9 +50,11 @@ FOLLOWERS_US = 5_000_000
 SORTED_A_TURN = 4000
 SWEEP_PAIRS = 2000
 SWEEP_PAUSE_SECONDS = 0.1
+"""Between two steps of a sweep that finds little."""
+TICK_SECONDS = 6.0
+"""How often it looks for sweeps that are due: a little longer than the last few seconds are kept."""
 SWEEP_DELAY_SECONDS = 60.0
-SWEEP_HURRY_SECONDS = 6.0
-"""The interval between sweeps while a disk is nearly full: a little longer than the last few seconds are kept."""
+"""The interval between the sweeps of new tenures, unless a disk is nearly full."""
 
 
 logger = logging.getLogger("shardforge.garbage")
@@ -104,8 +107,18 @@ class GarbageCollector:
         """The queues of earlier tenures. They may have millions of entries, so `collect` sorts a few."""
         self._stones: deque[tuple[Timestamp, Superseded]] = deque()
         """The versions whose collection was put off, and until when."""
+        self._needless_stones = 0
+        """So many of the first ones need not wait any more."""
         self._unswept: dict[ShardId, Timestamp] = {}
-        """Shards that need a look at all versions, and from when on."""
+        """Shards that may have unknown garbage, from before their tenure or up to this timestamp."""
+        self._awaited: dict[ShardId, Timestamp] = {}
+        """The horizon at which a shard is swept: its first `unqueued_until`, so that later ones do not put it off."""
+        self._with_stones: dict[ShardId, int] = {}
+        """Shards in which a sweep has left stones, and until when at most, by the monotonic clock."""
+        self._sweeps = 0
+        self._last = Timestamp(0)
+        self._idle_since_us = 0
+        """When `_last` was first seen as the last timestamp."""
 
     def adopt(self, leader: Leader) -> None:
         """A tenure begins. It does not know what earlier leaders have left."""
@@ -113,12 +126,23 @@ class GarbageCollector:
 
     def inherit(self, leader: Leader) -> None:
         """A tenure ends. Its keys may be led here again, after a split for instance."""
-        self._unswept.pop(leader.replica.id, None)
+        self._forget_sweeps(leader.replica.id)
         if leader.replica.led_term:
             self._unsorted.append(leader.garbage)
         else:
             free_tree_later(leader.garbage)
         leader.garbage = deque()
+
+    def _forget_sweeps(self, shard: ShardId) -> None:
+        self._unswept.pop(shard, None)
+        self._awaited.pop(shard, None)
+        self._with_stones.pop(shard, None)
+
+    def _now_us(self) -> int:
+        return self._clock.monotonic_ns() // 1000
+
+    def _kept_us(self, *, retained: bool) -> int:
+        return self._retention_us if retained else min(self._retention_us, FOLLOWERS_US)
 
     def _lacks_space(self) -> bool:
         return self._oracle.horizon.lacks_space or self._lacks_space_here()
@@ -130,8 +154,7 @@ class GarbageCollector:
 
     def horizon(self, *, retained: bool = True) -> Timestamp:
         """No reader, now or later, reads below it."""
-        kept_us = self._retention_us if retained else min(self._retention_us, FOLLOWERS_US)
-        newest = self._oracle.ago(kept_us)
+        newest = self._oracle.ago(self._kept_us(retained=retained))
         return min(newest, self.oldest_here(newest), self._oracle.horizon.oldest)
 
     def collect(self) -> int:
@@ -144,6 +167,8 @@ class GarbageCollector:
             if not leader.open or not leader.garbage:
                 continue
             limit = self.horizon(retained=False) if len(leader.garbage) > QUEUE_MAX else horizon
+            if leader.garbage[0].since > limit:
+                continue
             keys = tried(self._take, leader, leader.garbage, limit)
             if keys:
                 total += len(keys)
@@ -162,7 +187,8 @@ class GarbageCollector:
     def _lift_stones(self) -> None:
         stones, lifted = self._stones, deque[Superseded]()
         now = INFINITY if self._lacks_space() else self._oracle.last
-        while stones and stones[0][0] <= now and len(lifted) < KEYS_PER_COMMAND:
+        while stones and (self._needless_stones or stones[0][0] <= now) and len(lifted) < KEYS_PER_COMMAND:
+            self._needless_stones = max(0, self._needless_stones - 1)
             lifted.append(stones.popleft()[1])
         if lifted:
             self._unsorted.append(lifted)
@@ -187,6 +213,8 @@ class GarbageCollector:
         for looked in range(KEYS_PER_COMMAND):
             if not queue or queue[0].since > horizon or (looked and due()):  # beside a large value a look takes long
                 break
+            if _is_unresolved(leader, queue[0]):
+                break
             entry = queue.popleft()
             if much and self._put_off(entry):
                 continue
@@ -199,48 +227,98 @@ class GarbageCollector:
 
     async def run(self) -> None:
         """Collect until cancelled."""
+        ticked_us = self._now_us()
         while True:
             await self._clock.sleep(INTERVAL_SECONDS)
+            if self._now_us() - ticked_us >= int(TICK_SECONDS * 1e6):
+                ticked_us = self._now_us()
+                self._tick()
             try:
                 while self.collect() or self._unsorted:
                     await self._clock.sleep(PAUSE_SECONDS)
             except DamageError as error:
                 logger.debug("garbage stays until damaged files are repaired: %s", error)
 
+    def _tick(self) -> None:
+        """Note what waits for the horizon or for compactions, and move the horizon of an idle cluster."""
+        for shard, leader in self._led.items():
+            if leader.unqueued_until:
+                self._awaited.setdefault(shard, leader.unqueued_until)
+        if self._stones and all(_is_compacted(one) for one in self._led.values()):
+            self._needless_stones = len(self._stones)
+        if self._last != self._oracle.last:
+            self._last, self._idle_since_us = self._oracle.last, self._now_us()
+        elif self._lacks_timestamp():
+            self._oracle.allocate(1, _ignore)
+
+    def _lacks_timestamp(self) -> bool:
+        """Whether a new timestamp would end the retention of some garbage. It costs the meta shard an entry."""
+        queues = [leader.garbage for leader in self._led.values() if leader.garbage]
+        crowded = [queue[0].since for queue in queues if len(queue) > QUEUE_MAX]
+        waiting = [queue[0].since for queue in queues] + list(self._awaited.values())
+        waiting += [leader.unqueued_until for leader in self._led.values() if leader.unqueued_until]
+        return self._has_aged(crowded, retained=False) or self._has_aged(waiting, retained=not self._lacks_space())
+
+    def _has_aged(self, timestamps: list[Timestamp], *, retained: bool) -> bool:
+        """Whether the retention of one of these has run out since the last timestamp."""
+        kept_us, idle_us = self._kept_us(retained=retained), self._now_us() - self._idle_since_us
+        passed = self._oracle.ago(kept_us)
+        young = [timestamp for timestamp in timestamps if timestamp > passed]
+        return len(young) > 0 and self._oracle.timeline.age_us(min(young), self._last) + idle_us > kept_us
+
     async def run_sweeps(self) -> None:
-        """Sweep each shard some time after its tenure began, and again where needed; slowly, beside other work."""
+        """Sweep each shard some time after its tenure began, and again where garbage is known; one at a time."""
         lacked, remembered = False, Timestamp(0)
         while True:
-            lacks = await self._sweep_is_due()
+            lacks = await self._between_rounds()
             if lacks and not lacked:  # what an earlier sweep kept for its retention may go now
-                self._unswept = dict.fromkeys(self._led, Timestamp(0))
+                self._unswept = dict.fromkeys(self._led, self._oracle.last)
             since = self._oracle.horizon.deletions_since
             for shard, leader in list(self._led.items()):
-                if not leader.open or not self._oracle.horizon.oldest:
-                    continue
-                if 0 < leader.unqueued_until <= self.horizon(retained=not lacks):
-                    leader.unqueued_until = self._unswept[shard] = Timestamp(0)
-                sweeps = self._unswept.get(shard, INFINITY) <= self._oracle.last
-                try:
-                    if sweeps:
-                        del self._unswept[shard]
-                        await self.sweep(leader)
-                    if sweeps or since != remembered:
-                        await self.forget_deletions(leader)
-                except (StorageError, EngineClosedError) as error:
-                    logger.debug("shard %d is not swept now: %s", shard, error)
-                    self._unswept[shard] = Timestamp(0)
+                if shard in self._unswept or since != remembered:
+                    await self._clean(leader, sweeps=shard in self._unswept)
+                    await self._sweep_known()  # a round over large shards takes hours
             lacked, remembered = lacks, since
 
-    async def _sweep_is_due(self) -> bool:
-        """Pause between two rounds of sweeps; whether a disk is nearly full."""
+    async def _between_rounds(self) -> bool:
+        """Sweep only for known garbage until the next round is due; whether a disk is nearly full."""
         left = SWEEP_DELAY_SECONDS
         while left > 0:
-            await self._clock.sleep(min(left, SWEEP_HURRY_SECONDS))
-            left -= SWEEP_HURRY_SECONDS
+            await self._clock.sleep(min(left, TICK_SECONDS))
+            left -= TICK_SECONDS
+            await self._sweep_known()
             if self._lacks_space():
                 return True
         return False
+
+    async def _sweep_known(self) -> None:
+        """Sweep the shards whose garbage has passed the horizon, and those whose stones have done their job."""
+        horizon = self.horizon(retained=not self._lacks_space())
+        ripe = [shard for shard, awaited in self._awaited.items() if awaited <= horizon]
+        for shard in ripe + list(self._with_stones):
+            leader = self._led.get(shard)
+            if leader is not None and self._is_due(leader, horizon):
+                await self._clean(leader, sweeps=True)
+
+    def _is_due(self, leader: Leader, horizon: Timestamp) -> bool:
+        shard, hurries = leader.replica.id, self._lacks_space()
+        awaited = self._awaited.get(shard, INFINITY)
+        if awaited <= horizon:
+            return hurries or leader.closed_below(awaited) == awaited  # an intent has replaced nothing yet
+        if shard not in self._with_stones:
+            return False
+        return hurries or _is_compacted(leader) or self._with_stones[shard] <= self._now_us()
+
+    async def _clean(self, leader: Leader, *, sweeps: bool) -> None:
+        if not leader.open or not self._oracle.horizon.oldest:
+            return
+        try:
+            if sweeps:
+                await self.sweep(leader)
+            await self.forget_deletions(leader)
+        except (StorageError, EngineClosedError) as error:
+            logger.debug("shard %d is not swept now: %s", leader.replica.id, error)
+            self._unswept[leader.replica.id] = self._oracle.last
 
     async def forget_deletions(self, leader: Leader) -> None:
         """Remove what a shard remembers of deletions that no backup asks for any more."""
@@ -254,21 +332,38 @@ class GarbageCollector:
             await self._clock.sleep(SWEEP_PAUSE_SECONDS)
 
     async def sweep(self, leader: Leader) -> None:
-        """Look at every version of a shard once, and collect what is garbage."""
-        at: bytes | None = leader.descriptor.span.start
-        while at is not None and leader.open:
-            horizon, since = self.horizon(retained=not self._lacks_space()), self._oracle.horizon.deletions_since
-            removed, at = await sweep_step(leader.replica, at, horizon, SWEEP_PAIRS, since)
+        """Look at every version of a shard once, collect what is garbage, and note what has to stay for now."""
+        shard = leader.replica.id
+        until = max(leader.tenure, leader.unqueued_until, self._unswept.get(shard, Timestamp(0)))
+        leader.unqueued_until = Timestamp(0) if leader.closed_below(until) == until else until
+        self._forget_sweeps(shard)
+        self._sweeps += 1
+        sweep = Sweep(leader.replica, until, self._sweeps, SWEEP_PAIRS)
+        while leader.open and not sweep.done:
+            horizon = self.horizon(retained=not self._lacks_space())
+            removed = await sweep.step(horizon, self._oracle.horizon.deletions_since)
             self.collected += removed
-            if is_much(removed, SWEEP_PAIRS):
-                self._unswept.setdefault(leader.replica.id, Timestamp(self._oracle.last + STONES_US))
-            if at is not None:
-                await self._clock.sleep(SWEEP_PAUSE_SECONDS)
+            leader.unqueued_until = max(leader.unqueued_until, sweep.retained)
+            if not sweep.done:
+                await self._clock.sleep(PAUSE_SECONDS if sweep.is_much(removed) else SWEEP_PAUSE_SECONDS)
+        if leader.open and sweep.left_stones:
+            self._with_stones[shard] = self._now_us() + STONES_US
+
+
+def _is_unresolved(leader: Leader, entry: Superseded) -> bool:
+    """Whether a deletion is still an intent, so that a look at its key would find no garbage."""
+    commit = leader.pending.by_key.get(entry.key) if entry.version is None else None
+    return commit is not None and commit.timestamp == entry.since
+
+
+def _is_compacted(leader: Leader) -> bool:
+    """Whether a shard needs no stones. Its followers compact by the same rules."""
+    return len(leader.garbage) <= QUEUE_MAX and leader.replica.compactions.settled
 
 
 def _span_of(leader: Leader) -> Span:
     return leader.descriptor.span
 
 
-def _ignore(_: Outcome) -> None:
-    """Ignore a Collect's outcome: the next sweep finds again what a lost one names."""
+def _ignore(_: object) -> None:
+    """Ignore an outcome. The next sweep finds what a lost Collect names, and the next tick allocates again."""

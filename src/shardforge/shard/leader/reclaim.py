@@ -106,7 +106,6 @@ async def _take_office(leader: Leader, *, first: bool) -> None:
     while not leader.lease.held():  # so the next leader allocates a later one
         await leader.leaders.host.heard()
     leader.tenure, replica.prepared = tenure, leader.prepared
-    leader.unqueued_until = tenure  # its first sweep has to leave what is still retained
 
 
 @contextmanager

@@ -1,0 +1,125 @@
+"""Garbage goes although no client comes any more, and a shard without garbage is left alone."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from unittest.mock import patch
+
+import pytest
+
+from shardforge.shard.leader import garbage
+from shardforge.shard.leader.resolution import Resolution
+from shardforge.shard.sweep import Sweep
+from shardforge.storage import mvcc
+from tests.sim.scenes import Cluster, run_scene, until
+
+ROWS = 300
+RETENTION = 8
+
+pytestmark = pytest.mark.interpreted
+
+
+@pytest.fixture(autouse=True)
+def sweeps(monkeypatch) -> list[int]:
+    """The shard of each sweep."""
+    swept, begin = [], Sweep.__init__
+
+    def noted(sweep, replica, *rest):
+        swept.append(replica.id)
+        begin(sweep, replica, *rest)
+
+    monkeypatch.setattr(Sweep, "__init__", noted)
+    monkeypatch.setattr(garbage, "TICK_SECONDS", 0.5)
+    monkeypatch.setattr(garbage, "SWEEP_DELAY_SECONDS", 2.0)
+    return swept
+
+
+def versions(cluster: Cluster) -> int:
+    return len(list(cluster[1].host.find(1).engine.scan(*mvcc.versions_of(b"r", b"s"))))
+
+
+def play(scene, *, row_locks: int = 0, nodes: int = 1) -> None:
+    async def whole(cluster: Cluster) -> None:
+        await cluster.lead(1, nodes)
+        client = await cluster.session(1)
+        await client.run(
+            "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (sharding = 'range')",
+            f"INSERT INTO t SELECT g, 0 FROM generate_series(1, {ROWS}) g",
+        )
+        await asyncio.sleep(3)  # the tenure's first sweep is over
+        await scene(cluster, client)
+
+    def configure(config):
+        sql = replace(config.sql, transaction_stream_size=10_000, transaction_row_locks=row_locks, auto_analyze=False)
+        return replace(config, sql=sql, storage=replace(config.storage, gc_retention_sec=RETENTION))
+
+    run_scene(whole, nodes=nodes, shards=1, configure=configure)
+
+
+@pytest.mark.parametrize(("row_locks", "nodes"), [(0, 1), (20, 1), (20, 3)])
+def test_an_idle_cluster_collects_when_the_retention_ends_and_then_does_nothing(sweeps, row_locks, nodes):
+    async def scene(cluster, client):
+        oracle = cluster[1].services.oracle
+        await client.run("UPDATE t SET n = 1", "DELETE FROM t")
+        await asyncio.sleep(RETENTION - 1)
+        assert versions(cluster) == 3 * ROWS
+        await until(lambda: not versions(cluster))
+        await asyncio.sleep(2)
+        before = oracle.last, len(sweeps), cluster[1].host.find(1).applied
+        await asyncio.sleep(RETENTION + 2)
+        assert (oracle.last, len(sweeps), cluster[1].host.find(1).applied) == before
+
+    play(scene, row_locks=row_locks, nodes=nodes)
+
+
+@pytest.mark.parametrize(("deleted", "count"), [(0, 1), (10, 2)])
+def test_a_new_tenure_sweeps_again_only_for_retained_garbage(sweeps, deleted, count):
+    async def scene(cluster, client):
+        await client.run(f"DELETE FROM t WHERE id <= {deleted}")
+        sweeps.clear()
+        await cluster.restart(1)
+        await (await cluster.session(1)).run(f"UPDATE t SET n = 1 WHERE id = {ROWS}")  # the queue knows this one
+        await asyncio.sleep(3 * RETENTION)
+        assert (versions(cluster), sweeps.count(1)) == (ROWS - deleted, count)
+
+    play(scene)
+
+
+def test_one_large_transaction_after_another_does_not_put_the_sweep_off():
+    async def scene(cluster, client):
+        for _ in range(4):
+            await client.run("UPDATE t SET n = n + 1")
+            await asyncio.sleep(RETENTION / 2)
+        assert versions(cluster) < 5 * ROWS
+        await until(lambda: versions(cluster) == ROWS)
+
+    play(scene, row_locks=20)
+
+
+def test_deletions_that_are_resolved_after_their_retention_are_collected():
+    async def scene(cluster, client):
+        begin, loop = Resolution.begin, asyncio.get_running_loop()
+        with patch.object(Resolution, "begin", lambda self, **_: loop.call_later(2 * RETENTION, begin, self)):
+            await client.run("DELETE FROM t")
+            await asyncio.sleep(1)
+        assert versions(cluster) == ROWS
+        await until(lambda: not versions(cluster), 3 * RETENTION)
+
+    play(scene)
+
+
+@pytest.mark.parametrize("row_locks", [0, 20])
+def test_stones_stay_until_the_shard_is_compacted(monkeypatch, row_locks):
+    async def scene(cluster, client):
+        await client.run("DELETE FROM t")
+        await asyncio.sleep(2 * RETENTION)
+        assert 0 < versions(cluster) < ROWS / 4
+        for replica in cluster[1].host.replicas:
+            await replica.compactions.tick(lacks_space=True)
+        await until(lambda: not versions(cluster), 5)
+
+    monkeypatch.setattr("shardforge.shard.compaction.MANY_KEYS", 100)
+    monkeypatch.setattr(garbage, "SWEEP_PAIRS", 200)
+    monkeypatch.setattr(garbage, "QUEUE_MAX", 10)
+    play(scene, row_locks=row_locks)
