@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import StorageError
-from shardforge.ids import INFINITY, ShardId, Timestamp
+from shardforge.ids import INFINITY, META_SHARD, ShardId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import due, free_tree_later, tried
@@ -252,8 +252,11 @@ class GarbageCollector:
             self._oracle.allocate(1, _ignore)
 
     def _lacks_timestamp(self) -> bool:
-        """Whether a new timestamp would end the retention of some garbage. It costs the meta shard an entry."""
-        queues = [leader.garbage for leader in self._led.values() if leader.garbage]
+        """Whether a new timestamp would end the retention of some garbage.
+
+        It costs the meta shard an entry, which ends the rest of all nodes. The catalog's queue is not worth that.
+        """
+        queues = [leader.garbage for shard, leader in self._led.items() if leader.garbage and shard != META_SHARD]
         crowded = [queue[0].since for queue in queues if len(queue) > QUEUE_MAX]
         waiting = [queue[0].since for queue in queues] + list(self._awaited.values())
         waiting += [leader.unqueued_until for leader in self._led.values() if leader.unqueued_until]
