@@ -148,7 +148,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
         the_power_fails_while_only_the_leader_has_a_commit,
         mutated(Raft.respond_to_append, "self.after_append", "self.messages"),
     ),
-    "a lease without a quorum": (a_leader_is_replaced_unawares, patch.object(Lease, "held", lambda _: True)),
+    "a lease without a quorum": (a_leader_is_replaced_unawares, patch.object(Lease, "held", lambda *_: True)),
     "a lost answer taken for a commit": (
         a_commit_is_lost_with_its_leader,
         mutated(CommitProcess._ask_for_record, "RETRY", "Committed(self._coordinator.oracle.last)"),

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
+from shardforge.node.agent import REPORT
+from shardforge.node.reports import Poll
 from shardforge.raft import sleep as rules
 from shardforge.raft.messages import MessageKind
 from shardforge.shard.leader.messages import Close
+from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.replica import Replica
 from shardforge.shard.sleep import WAKES_A_TICK, Sleep
 from shardforge.shard.wire import decode_frame
@@ -83,8 +88,74 @@ def test_rounds_are_left_out_at_rest_until_something_changes() -> None:
     run_scene(scene, shards=MANY)
 
 
-async def the_leader_is_lost(cluster: Cluster, how: str = "cut") -> None:
+async def still(cluster: Cluster, *nodes: int) -> None:
+    await asyncio.sleep(6)
+    await until(lambda: all(cluster[node].host.stillness for node in nodes))
+    await asyncio.sleep(1)
+
+
+@pytest.mark.parametrize("nodes", [(1, 2, 3), (2, 3)], ids=["all nodes", "after a crash"])
+def test_still_nodes_send_five_beats_a_second_and_do_no_work_for_each_shard(nodes) -> None:
+    async def scene(cluster: Cluster) -> None:
+        await at_rest(cluster)
+        if 1 not in nodes:
+            await cluster.crash(1)
+        await asyncio.sleep(10)
+        await still(cluster, *nodes)
+        parcels: list[Parcel] = []
+        cluster.world.watch = parcels.append
+        with patch.object(Orphans, "tick") as tick:
+            await asyncio.sleep(3)
+        assert all(one.asleep for one in replicas(cluster, *nodes))
+        assert tick.call_count <= MANY
+        sent = [one for parcel in parcels if parcel.method == RAFT for _, one in decode_frame(parcel.body).raft]
+        assert max(Counter((one.sender, one.to) for one in sent if one.kind is MessageKind.BEAT).values()) <= 16
+        node, other = cluster[cluster.controller], max({*nodes} - {cluster.controller})
+        last, calls = node.controller.reports[other], node.controller._peering.calls
+        answer = await node.begin(calls.to(other, REPORT, Poll(last.book, None, last.edition)))
+        assert (len(answer.shards), len(last.shards)) == (1, MANY + 1)
+
+    run_scene(scene, shards=MANY)
+
+
+def test_a_still_node_gets_a_lapsed_lease_back_in_one_round_trip() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await at_rest(cluster)
+        await still(cluster, 1)
+        leader = cluster[1].services.leaders.led[5]
+        await until(lambda: has_lease(leader.replica))
+        await until(lambda: not has_lease(leader.replica))
+        assert not leader.lease.held()
+        await asyncio.sleep(0.02)
+        for _ in range(30):
+            assert leader.lease.held()
+            await asyncio.sleep(0.033)
+        assert leader.replica.asleep
+
+    run_scene(scene, shards=MANY)
+
+
+def test_a_read_ends_the_stillness_and_a_lock_is_watched_in_it() -> None:
+    async def scene(cluster: Cluster) -> None:
+        client = await at_rest(cluster)
+        await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
+        await still(cluster, 1)
+        await client.run("BEGIN")
+        await client.run("SELECT * FROM t FOR UPDATE")
+        assert cluster[1].host.stillness is None
+        await still(cluster, 1)
+        [holder] = cluster[1].services.leaders.led[5].holders.values()
+        ticks = holder.ticks
+        await asyncio.sleep(1)
+        assert holder.ticks >= ticks + 3
+
+    run_scene(scene, shards=MANY)
+
+
+async def the_leader_is_lost(cluster: Cluster, how: str = "cut", *, is_still: bool = False) -> None:
     client = await at_rest(cluster)
+    if is_still:
+        await still(cluster, 1, 2, 3)
     terms = [one.term for one in replicas(cluster, 2)]
     if how == "crash":
         await cluster.crash(1)
@@ -92,6 +163,7 @@ async def the_leader_is_lost(cluster: Cluster, how: str = "cut") -> None:
         getattr(cluster, how)(1)
     await until(lambda: not all(one.asleep for one in replicas(cluster, 2)), 0.8)
     assert sum(not one.asleep for one in replicas(cluster, 2)) <= 3 * WAKES_A_TICK
+    assert how != "crash" or cluster[2].host.meta.lead in (2, 3), "the meta shard's election comes first"
     await until(lambda: all(one.lead in (2, 3) for one in replicas(cluster, 2)), 0.4)
     assert [one.term - 1 for one in replicas(cluster, 2)] == terms, "votes were split"
     assert {one.lead for one in replicas(cluster, 2)} == {2, 3}
@@ -105,8 +177,9 @@ async def the_leader_is_lost(cluster: Cluster, how: str = "cut") -> None:
 
 
 @pytest.mark.parametrize("how", ["crash", "pause", "cut"])
-def test_the_survivors_share_the_groups_of_a_lost_node(how: str) -> None:
-    run_scene(partial(the_leader_is_lost, how=how), shards=MANY)
+@pytest.mark.parametrize("is_still", [False, True])
+def test_the_survivors_share_the_groups_of_a_lost_node(how: str, is_still: bool) -> None:
+    run_scene(partial(the_leader_is_lost, how=how, is_still=is_still), shards=MANY)
 
 
 async def a_follower_returns(cluster: Cluster) -> None:

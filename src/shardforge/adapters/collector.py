@@ -5,10 +5,15 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+import time
 from collections import deque
 from typing import Final
 
+from shardforge.shard.rest import in_step
+
 LOOK_SECONDS: Final = 0.1
+WORK_SECONDS: Final = 0.02
+"""Less work makes too few objects for a look. An idle node takes a second for it."""
 OLD_SECONDS: Final = 30.0
 OLD_GARBAGE: Final = 50_000
 """So many objects a look through everything should find: some megabytes, which are freed in 20 ms."""
@@ -30,14 +35,16 @@ def relax_collector() -> None:
     gc.set_threshold(5_000, 2, 300_000)
 
 
-def keep_young_objects_few() -> None:
+def keep_young_objects_few(due: float = 0.0) -> None:
     """Have the collector look through the young objects by the clock too, as long as the event loop runs.
 
     It counts objects that are made minus those that are freed. A large COMMIT frees as many as it makes, so all that it
-    makes would still be young at its end.
+    makes would still be young at its end. `due` is the thread's processor time from which a look is worth its cost.
     """
-    gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that it would choose itself
-    asyncio.get_running_loop().call_later(LOOK_SECONDS, keep_young_objects_few)
+    if (worked := time.thread_time()) >= due:
+        gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that it would choose itself
+        due = worked + WORK_SECONDS
+    asyncio.get_running_loop().call_later(in_step(time.time_ns() // 1000, LOOK_SECONDS), keep_young_objects_few, due)
 
 
 class OldGarbage:

@@ -25,6 +25,7 @@ from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.cleanup import undone_by
+from shardforge.shard.rest import Lull
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.copied_pairs import Keys
 from shardforge.sql.catalog.descriptors import Table
@@ -272,11 +273,14 @@ class LocalCluster:
 
     async def cancel_abandoned(self) -> None:
         """At the controller: remove what restores have left that nobody goes on with; until cancelled."""
-        clock = self._instance.clock
+        clock, lull = self._instance.clock, Lull(longest_seconds=10 * TICK_SECONDS)
         while True:
             await clock.sleep(TICK_SECONDS)
+            if lull.skips(clock.monotonic_ns() / 1e9, self._coordinator.client.host.slumber):
+                continue  # a look takes a timestamp, whose entry would end the rest of all nodes
             try:
                 for name, state in (await self._states()).items():
+                    lull.end()
                     if self._coordinator.oracle.has_expired(state.renewed, state.expires_us):
                         await transact(self._coordinator, partial(self._expire, name, state))
                         self._catalog.purge_wanted.set()

@@ -36,7 +36,7 @@ from shardforge.storage.files import failure
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
 from shardforge.storage.open_files import no_room
 from shardforge.txn.shards.shardmap import NOBODY
-from shardforge.versions import Age, ClusterVersion, VersionState
+from shardforge.versions import ClusterVersion, VersionState
 
 BELIEF_SECONDS = 3.0
 """How long a node without the meta shard believes that whoever asked it last is still the controller."""
@@ -110,18 +110,21 @@ class NodeAgent:
         report = self._reporter.report(self.address(), self.release, self.locality)
         holds = self._live.now.cluster.hold_version
         pinned_at, room = self.version.pinned_at, self._host.shard_room
-        return replace(report, book=self.book.age, holds_version=holds, pinned_at=pinned_at, shard_room=room)
+        age, edition = self.book.age, self._reporter.edition
+        return replace(report, book=age, holds_version=holds, pinned_at=pinned_at, shard_room=room, edition=edition)
 
-    async def report_from(self, node: NodeId, its_book: Age | None) -> NodeReport:
+    async def report_from(self, node: NodeId, last: NodeReport | None) -> NodeReport:
         """Ask a node for its report, as the controller. It has this node's book afterwards, unless that is outdated.
 
-        `its_book` is the age of the book that the node is believed to have. Raises DatabaseError.
+        `last` is its last report, which tells what need not be sent again. Raises DatabaseError.
         """
         book = self.book
         if not self.gate.allows(REPORT.since):
             return unpack(await self.calls.to(node, REPORT_WITH_BOOK, pack(book)), NodeReport)
-        if its_book == book.age:
-            report = await self.calls.to(node, REPORT, Poll(book.age, None))
+        if last is not None and last.book == book.age:
+            report = await self.calls.to(node, REPORT, Poll(book.age, None, last.edition))
+            if last.edition and report.edition == last.edition:
+                report = replace(report, shards=report.meta_shard + last.data_shards)
             if report.book >= book.age:  # else it has restarted
                 return report
         return await self.calls.to(node, REPORT, Poll(book.age, book))
@@ -199,7 +202,8 @@ class NodeAgent:
         else:
             with suppress(StorageError):  # the disk failed when the book came, and the next question tries again
                 await self.keep_version()
-        return self.report()
+        report = self.report()
+        return replace(report, shards=report.meta_shard) if poll.edition and poll.edition == report.edition else report
 
     async def _on_report_with_book(self, body: bytes) -> bytes:
         book = unpack(body, AddressBook)

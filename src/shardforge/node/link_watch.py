@@ -23,6 +23,8 @@ from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.versions import ClusterVersion
 
+SHORTEST_ROUND_SECONDS: Final = 0.8 * ROUND_SECONDS
+
 log = logging.getLogger("shardforge.cluster")
 
 
@@ -114,10 +116,14 @@ class LinkWatch:
     async def _run(self) -> None:
         while True:
             self._probe_all()
-            await self._services.clock.sleep(ROUND_SECONDS)
+            await self._services.clock.sleep(self._pause())
             self._end_round()
             self._decide()
             self._hand_over()
+
+    def _pause(self) -> float:
+        """A round that gets into step with the other nodes still leaves time for answers."""
+        return max(self._host.pause(ROUND_SECONDS), SHORTEST_ROUND_SECONDS)
 
     def _others(self) -> list[NodeId]:
         if not self._host.gate.allows(PROBE.since):

@@ -32,13 +32,26 @@ class Meter:
         if passed < WINDOW_NS:
             self.shards = {shard: use for shard, use in self.shards.items() if shard in lasting}
             return
+        self._end_window(passed)
+        self.shards = {shard: self._use(load, passed / 1e9) for shard, load in lasting.items()}
+        self._loads = loads
+        for load in loads.values():
+            load.restart()
+
+    def read_one(self, shard: ShardId) -> None:
+        """As `read`, where the tenures are the same as then, and no other shard has had a request."""
+        passed = self._clock.monotonic_ns() - self._since
+        if passed >= WINDOW_NS:
+            self._end_window(passed)
+            if (load := self._loads.get(shard)) is not None:
+                self.shards[shard] = self._use(load, passed / 1e9)
+                load.restart()
+
+    def _end_window(self, passed: int) -> None:
         busy = self._clock.busy_ns()
         ran, waited = (max(0, now - before) / passed for now, before in zip(busy, self._busy, strict=True))
         self.process = ProcessUse(ran, min(1.0, ran + waited))
-        self.shards = {shard: self._use(load, passed / 1e9) for shard, load in lasting.items()}
-        self._since, self._busy, self._loads = self._since + passed, busy, loads
-        for load in loads.values():
-            load.restart()
+        self._since, self._busy = self._since + passed, busy
 
     def _use(self, load: RequestRate, seconds: float) -> ShardUse:
         if not load.requests and not load.callers:

@@ -5,6 +5,8 @@ Every message is a msgspec array with room to grow at its end; what cannot be re
 
 from __future__ import annotations
 
+from itertools import count
+
 import msgspec
 
 from shardforge.cluster.members import Member
@@ -14,8 +16,9 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.meter import UNUSED, Meter
 from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
+from shardforge.shard.host import MANY_REPLICAS
 from shardforge.shard.replica import Replica
-from shardforge.shard.rest import Lull
+from shardforge.shard.rest import LULL_SECONDS, Lull
 from shardforge.shard.services import ShardServices
 from shardforge.storage.space import Pressure, Space
 from shardforge.txn.shards.shardmap import NOBODY
@@ -74,6 +77,18 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """See `VersionState`. The pin is on its disk."""
     shard_room: int | None = None
     """How many more replicas its limit of open files has room for; None: any number, or it does not say."""
+    edition: int = 0
+    """A number that stays the same while its data shards sleep and their reports stay the same; else 0."""
+
+    @property
+    def meta_shard(self) -> list[ShardReport]:
+        """The meta shard's report, if there is one. It comes first."""
+        return [one for one in self.shards[:1] if one.shard == META_SHARD]
+
+    @property
+    def data_shards(self) -> list[ShardReport]:
+        """The reports of the other shards."""
+        return self.shards[len(self.meta_shard) :]
 
     @property
     def stance(self) -> Stance:
@@ -120,6 +135,8 @@ class Poll(msgspec.Struct, frozen=True, array_like=True):
     age: Age
     """That of the controller's book."""
     book: AddressBook | None
+    edition: int = 0
+    """That of the node's last report. An answer of the same edition leaves the data shards out."""
 
 
 class Drop(msgspec.Struct, frozen=True, array_like=True):
@@ -139,26 +156,50 @@ class Reporter:
         self._led = services.leaders.led
         self._clock = clock
         self._meter = Meter(services.host.node, clock)
+        self.edition = 0
+        """The `NodeReport.edition` of the last report."""
+        self._editions = count(clock.wall_us())  # a process that starts again does not use its former numbers
         self._lull = Lull()
+        self._still_lull = Lull(longest_seconds=LULL_SECONDS / 3)  # it comes before the other lull, and delays that
         self._data_shards: list[ShardReport] = []
 
     def report(self, address: str, version: str, locality: str) -> NodeReport:
         """The node's present report."""
         host, meter, meta = self._host, self._meter, self._host.find_meta()
-        meter.read({shard: leader.load for shard, leader in self._led.items()})
-        slumber, uses = host.slumber, meter.shards
-        if slumber is not None:  # reads wake no group, but they are its load
-            uses = {n: use if use.rate >= UPKEEP_RATE else UNUSED for n, use in uses.items() if n != META_SHARD}
-        if not self._lull.skips(self._clock.monotonic_ns() / 1e9, slumber and (slumber, uses)):
-            self._data_shards = [self._of(replica, uses) for replica in host.replicas if replica is not meta]
-            if any(one.tidying or one.occupied or one.failure for one in self._data_shards):
-                self._lull.end()
+        now = self._clock.monotonic_ns() / 1e9
+        if self._still_lull.skips(now, host.stillness):
+            meter.read_one(META_SHARD)
+        else:
+            meter.read({shard: leader.load for shard, leader in self._led.items()})
+            self._look_at_data_shards(now)
+        looks = host.slumber is None or host.has_found_damage  # else the host's own looks are enough
+        damaged = {shard: damage.message for shard, damage in host.damaged().items()} if looks else {}
         shards = self._data_shards if meta is None else [self._of(meta, meter.shards), *self._data_shards]
-        damaged = {shard: damage.message for shard, damage in host.damaged().items()}
         lag_ms, repaired = host.lag_ms, list(host.repaired)
         return NodeReport(
             host.node, address, version, shards, lag_ms, locality, damaged, *host.space, repaired, meter.process
         )
+
+    def _look_at_data_shards(self, now: float) -> None:
+        slumber, uses = self._host.slumber, self._meter.shards
+        replicas, asleep = self._host.replicas, self._host.sleep.led_since_us
+        if len(replicas) >= MANY_REPLICAS:
+            # Reads wake no group, but they are its load. The upkeep of many would pass for a load that is never steady.
+            uses = {n: UNUSED if n in asleep and use.rate < UPKEEP_RATE else use for n, use in uses.items()}
+            uses.pop(META_SHARD, None)
+            if any(uses.get(shard) is not UNUSED for shard in asleep):
+                self._still_lull.end()
+        if self._lull.skips(now, slumber and (slumber, uses)):
+            return
+        shards = [self._of(replica, uses) for replica in replicas if replica.id != META_SHARD]
+        if slumber is None:
+            self.edition = 0
+        elif not self.edition or shards != self._data_shards:
+            self.edition = next(self._editions)
+        self._data_shards = shards
+        if any(one.tidying or one.occupied or one.failure for one in shards):
+            self._lull.end()
+            self._still_lull.end()
 
     def _of(self, replica: Replica, uses: dict[ShardId, ShardUse]) -> ShardReport:
         return ShardReport(

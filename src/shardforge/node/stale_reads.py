@@ -35,6 +35,8 @@ INTERVAL_SECONDS: Final = 0.1
 """How often the leaders are asked while somebody reads."""
 IDLE_SECONDS: Final = 0.5
 """How often they are asked while nobody does: it is too late for that once the majority is lost."""
+UNCHANGED_SECONDS: Final = 60.0
+"""How often they are asked while nothing is written either. Each round ends the rest of all nodes for a moment."""
 
 log = logging.getLogger("shardforge.node")
 
@@ -75,7 +77,7 @@ class StaleReads:
         self._store: StaleStore | None = None
         self._catalog: StaleCatalog | None = None
         self._wanted = asyncio.Event()
-        self._lull = Lull()
+        self._lull = Lull(longest_seconds=UNCHANGED_SECONDS)
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -89,11 +91,14 @@ class StaleReads:
 
     async def _run(self) -> None:
         while True:
-            if not self._lull.skips(self._clock.monotonic_ns() / 1e9, self._unread_state()):
+            if self._lull.skips(self._clock.monotonic_ns() / 1e9, self._unread_state()):
+                pause = self._host.pause(IDLE_SECONDS)
+            else:
                 await self._round()
-            await self._clock.sleep(INTERVAL_SECONDS)
+                await self._clock.sleep(INTERVAL_SECONDS)
+                pause = IDLE_SECONDS - INTERVAL_SECONDS
             with suppress(TimeoutError):
-                async with asyncio.timeout(IDLE_SECONDS - INTERVAL_SECONDS):
+                async with asyncio.timeout(pause):
                     await self._wanted.wait()
 
     def _unread_state(self) -> object:

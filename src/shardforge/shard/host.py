@@ -29,7 +29,7 @@ from shardforge.shard.repair.salvage import read_everything
 from shardforge.shard.repair.scrub import Scrub
 from shardforge.shard.replica import Replica
 from shardforge.shard.replica_context import LogCounters, ReplicaContext, ReplicaOptions
-from shardforge.shard.rest import Lull, Rest
+from shardforge.shard.rest import LULL_SECONDS, Lull, Rest, in_step
 from shardforge.shard.sleep import Sleep
 from shardforge.shard.snapshot.fetch import Fetch, Pace
 from shardforge.shard.snapshot.service import States
@@ -47,6 +47,8 @@ from shardforge.versions import ClusterVersion, VersionGate
 FilesOf = Callable[[ShardDescriptor], ShardFiles]
 
 EXPIRY_TICKS = 40
+DAMAGE_SECONDS = 5.0
+"""How often a node without requests looks for damage, which the scrub or a compaction may have met."""
 RESIGN_SECONDS = 30.0
 HEARTBEATS_AT_ONCE = 2
 """A node that leads nothing, or nothing that anybody asked for of late, looks at the clockwork once in so many
@@ -122,7 +124,8 @@ class Host:
         self.leases_asked = 0
         self._rest = Rest(AT_REST_NS)
         self._unwritten = 0
-        self._unwritten_lull = Lull()
+        self._unwritten_lull = Lull(longest_seconds=4 * LULL_SECONDS)  # in their sleep the sum can only fall
+        self._replicas_lull = Lull(longest_seconds=DAMAGE_SECONDS)
         self._timing = options.timing
         self.sleep = Sleep(node, self.peers, clock, options.timing, self.find)
         passes = Passes(blocking)
@@ -310,7 +313,19 @@ class Host:
         """A value that stays the same while all of many data shards here sleep, on a disk with room; else None."""
         if len(self._replicas) < MANY_REPLICAS or self.lacks_space():
             return None
-        return None if any(one.id != META_SHARD for one in self._awake()) else self.sleep.changes
+        return None if len(self._awake()) > (META_SHARD in self._replicas) else self.sleep.changes
+
+    @property
+    def stillness(self) -> object:
+        """As `slumber`, but only while nothing is read or locked here either, as the leases tell."""
+        slumber = self.slumber
+        if slumber is None or self.sleep.lone or not self._at_rest():
+            return None
+        return slumber, self.counters.entries, self.leases_asked
+
+    def pause(self, period: float) -> float:
+        """The seconds until the next of the rounds that have this period."""
+        return period if self.stillness is None else in_step(self._clock.wall_us(), period)
 
     def damaged(self) -> dict[ShardId, DamageError]:
         """The shards whose replicas here are damaged, whether these go on for now or not. The logs tell each once.
@@ -427,14 +442,14 @@ class Host:
         ticks = beaten = 0
         while True:
             steps = self._steps()
-            span_ms = steps * self._timing.tick_ms
+            seconds = self.pause(steps * self._timing.tick_ms / 1000)
             before = self._clock.monotonic_ns()
-            await self._clock.sleep(span_ms / 1000)
-            late_ms = self._late_ms(before, span_ms)
+            await self._clock.sleep(seconds)
+            late_ms = self._late_ms(before, seconds)
             if late_ms > LATE_MS:
                 for _ in range(TURNS):  # what arrived during a pause is heard before it counts as silence
                     await self._clock.sleep(0)
-                late_ms = self._late_ms(before, span_ms)
+                late_ms = self._late_ms(before, seconds)
             for _ in range(steps):
                 self.lag_ms = max(late_ms, self.lag_ms * 0.995)
                 patience = min(PATIENCE_MAX, 1 + self.lag_ms / self._timing.tick_ms / 4)
@@ -449,18 +464,27 @@ class Host:
                         self._tick_one(replica)
                 ticks += 1
                 if ticks % EXPIRY_TICKS == 0:
-                    for replica in list(self._replicas.values()):
-                        replica.expire_pins()
-                    self._look_for_damage()
+                    self._look_after_replicas()
             if ticks - beaten >= self._timing.heartbeat_ticks and self.gate.allows(ClusterVersion.V0_4):
                 beaten = ticks
-                self.sleep.beat(self._awake())
+                self.sleep.beat(self._awake(), still=self.stillness is not None)
 
     def _awake(self) -> list[Replica]:
         if self._ticked is None or self._ticked_at != self.sleep.changes:
             self._ticked = [replica for replica in self._replicas.values() if not replica.asleep]
             self._ticked_at = self.sleep.changes
         return self._ticked
+
+    def _look_after_replicas(self) -> None:
+        if not self._replicas_lull.skips(self._clock.monotonic_ns() / 1e9, None if self._told else self.stillness):
+            for replica in list(self._replicas.values()):
+                replica.expire_pins()
+            self._look_for_damage()
+
+    @property
+    def has_found_damage(self) -> bool:
+        """Whether the last look at the replicas has found any."""
+        return bool(self._told)
 
     def _look_for_damage(self) -> None:
         """Give up a damaged meta shard at once: the repair of other shards needs it.
@@ -491,7 +515,8 @@ class Host:
     def _steps(self) -> int:
         """Ticks until something may be due: one while a shard has no leader, else those of one heartbeat or several."""
         replicas = self._awake()
-        if self.sleep.hurries or any(replica.lead is None or replica.hurries for replica in replicas):
+        calm = self.meta_leads and self.slumber is not None  # the winner of a hurried election still says `hurries`
+        if self.sleep.hurries or (not calm and any(replica.lead is None or replica.hurries for replica in replicas)):
             return 1
         leading = bool(self.sleep.led_since_us) or any(replica.lead == self.node for replica in replicas)
         at_once = 1 if leading and not self._at_rest() else HEARTBEATS_AT_ONCE
@@ -501,9 +526,9 @@ class Host:
         """Whether for a while nothing was written here and no lease was asked for, as strong reads do."""
         return self._rest.seen(self._clock.monotonic_ns(), self.counters.entries, self.leases_asked)
 
-    def _late_ms(self, before_ns: int, span_ms: int) -> float:
-        """The milliseconds by which a pause of `span_ms`, begun at `before_ns`, ends late."""
-        return (self._clock.monotonic_ns() - before_ns) / 1e6 - span_ms
+    def _late_ms(self, before_ns: int, seconds: float) -> float:
+        """The milliseconds by which a pause of `seconds`, begun at `before_ns`, ends late."""
+        return (self._clock.monotonic_ns() - before_ns) / 1e6 - seconds * 1000
 
     def _on_lost(self, node: NodeId) -> None:
         self.sleep.lose(node)

@@ -26,13 +26,15 @@ class Lease:
         """Look it up again."""
         self._until_us, self._endless = 0, False
 
-    def held(self) -> bool:
-        """Whether the lease is held now."""
+    def held(self, upkeep: bool = False) -> bool:
+        """Whether the lease is held now. `upkeep` goes on without any client, so it does not end the node's rest."""
         if self._endless:
             return True
         now_us = self._now_ns() // 1000
         if now_us >= self._until_us:
-            self._host.leases_asked += 1
+            if not upkeep or self._host.slumber is None:
+                self._host.leases_asked += 1
+                self._host.sleep.catch_up()
             self._until_us = self._replica.lease_until_us(now_us)
             self._endless = self._until_us == FOREVER_US
         return now_us < self._until_us

@@ -2,8 +2,19 @@
 
 from __future__ import annotations
 
-LULL_SECONDS = 10.0
-"""The longest time between two rounds."""
+LULL_SECONDS = 30.0
+"""The longest time between two rounds, unless a lull has its own."""
+EARLY_SHARE = 0.05
+"""A timer may ring by this share of its period too soon."""
+
+
+def in_step(wall_us: int, period: float) -> float:
+    """The seconds until the wall clock shows the next multiple of a period.
+
+    Work after a wake-up finds the processor's caches cold. So idle nodes do their rounds at the same moments.
+    """
+    left = period - wall_us / 1e6 % period
+    return left if left > EARLY_SHARE * period else left + period
 
 
 class Rest:
@@ -26,9 +37,10 @@ class Rest:
 class Lull:
     """Lets a round over all shards be left out while what it depends on stays the same, but never for long."""
 
-    def __init__(self, after_seconds: float = 0.0) -> None:
+    def __init__(self, after_seconds: float = 0.0, longest_seconds: float = LULL_SECONDS) -> None:
         """Rounds go on for `after_seconds` after a change."""
         self._after_seconds = after_seconds
+        self._longest_seconds = longest_seconds
         self._state: object = None
         self._changed_at = self._done_at = 0.0
 
@@ -36,7 +48,7 @@ class Lull:
         """Whether to leave out this round. The state None stands for a node that is at work."""
         if state is None or state != self._state:
             self._state, self._changed_at = state, now
-        elif now - self._changed_at >= self._after_seconds and now - self._done_at < LULL_SECONDS:
+        elif now - self._changed_at >= self._after_seconds and now - self._done_at < self._longest_seconds:
             return True
         self._done_at = now
         return False

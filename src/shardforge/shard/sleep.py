@@ -49,6 +49,8 @@ class _Link:
         self.silent_ticks = 0
         self.lost = False
         """Whether the followers suspect the leader's node."""
+        self.waited_ticks = 0
+        """For how long they have waited for the meta shard's election since."""
 
 
 class Sleep:
@@ -59,6 +61,8 @@ class Sleep:
     ) -> None:
         self.led_since_us: dict[ShardId, int] = {}
         """When each sleeping leader fell asleep."""
+        self.lone: set[ShardId] = set()
+        """The sleeping leaders that are their groups' only voters. Their reads ask for no lease."""
         self.changes = 0
         """How often a replica has fallen asleep or woken."""
         self._node = node
@@ -68,6 +72,7 @@ class Sleep:
         self._find = find
         self._run = clock.wall_us()
         """An echo for an earlier process of this node has a time of another clock, and other groups."""
+        self._owes_beats = False
         self._followers: dict[int, _Link] = {}
         self._leaders: dict[int, _Link] = {}
 
@@ -88,6 +93,7 @@ class Sleep:
             self.extend_lease(member)
             rules.wake_leader(raft)
             del self.led_since_us[shard]
+            self.lone.discard(shard)
             _unlink(self._followers, shard)
         else:
             link = self._leaders[raft.lead]
@@ -103,21 +109,37 @@ class Sleep:
 
     # ---- as the leader's node --------------------------------------------------------------------
 
-    def beat(self, awake: Iterable[GroupMember]) -> None:
-        """Send a round of beats, and let the idle leaders among these replicas fall asleep."""
+    def beat(self, awake: Iterable[GroupMember], *, still: bool) -> None:
+        """Send a round of beats, and let the idle leaders among these replicas fall asleep.
+
+        A `still` node needs no leases, so it leaves every second round out. Its followers are patient enough for that.
+        """
         now_us = self._now_us()
-        for node, link in self._followers.items():
-            link.named = link.named or encode([_name_for(node, member) for member in link.members.values()])
-            self._send(MessageKind.BEAT, node, self._run, now_us, link.named)
+        self._owes_beats = still and not self._owes_beats
+        if not self._owes_beats:
+            self._send_beats(now_us)
         silent_before_us = now_us - 1000 * self._timing.tick_ms * self._timing.election_ticks
         for member in awake:
             idle = member.id != META_SHARD and member.is_leader and member.idle_us(now_us) >= IDLE_US
             if idle and rules.leader_may_sleep(member.raft, silent_before_us):
                 member.asleep, self.led_since_us[member.id] = True, now_us
                 self.changes += 1
+                if member.alone:
+                    self.lone.add(member.id)
                 for node in sorted(member.raft.tracker.progress.keys() - {self._node}):
                     link = self._followers.setdefault(node, _Link())
                     link.members[member.id], link.named = member, b""
+
+    def catch_up(self) -> None:
+        """Somebody needs a lease: send the round that was left out, if any."""
+        if self._owes_beats:
+            self._owes_beats = False
+            self._send_beats(self._now_us())
+
+    def _send_beats(self, now_us: int) -> None:
+        for node, link in self._followers.items():
+            link.named = link.named or encode([_name_for(node, member) for member in link.members.values()])
+            self._send(MessageKind.BEAT, node, self._run, now_us, link.named)
 
     def _on_echo(self, echo: Message) -> None:
         link = self._followers.get(echo.sender)
@@ -150,7 +172,7 @@ class Sleep:
 
     def _on_beat(self, beat: Message) -> None:
         link, refused = self._leaders.get(beat.sender) or _Link(), _NONE
-        link.lost = False
+        link.lost, link.waited_ticks = False, 0
         if beat.context != link.named:
             refused = encode(self._follow(beat, link))
             link.named = beat.context if refused == _NONE else b""
@@ -190,9 +212,19 @@ class Sleep:
             link.silent_ticks += 1
             link.lost |= link.silent_ticks >= PATIENCE * self._timing.election_ticks
             if link.lost and self._now_us() >= link.beat_us + self._timing.election_timeout_us:
+                if self._waits_for_meta(link):
+                    link.waited_ticks += 1
+                    continue
                 line = sorted(link.members.values(), key=lambda one: rules.place_in_line(one.raft, one.id))
                 for member in line[:WAKES_A_TICK]:
                     member.rouse()
+
+    def _waits_for_meta(self, link: _Link) -> bool:
+        """No new leader serves without a timestamp. So many elections give way to the meta shard's for a while."""
+        meta = self._find(META_SHARD)
+        if meta is None or len(link.members) <= WAKES_A_TICK or link.waited_ticks >= self._timing.election_ticks:
+            return False
+        return meta.lead is None or (meta.hurries and not meta.is_leader) or meta.state.term != meta.term
 
 
 def _name_for(node: int, leader: GroupMember) -> tuple[ShardId, int, int]:

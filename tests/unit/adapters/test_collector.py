@@ -14,7 +14,8 @@ from shardforge.adapters import collector
 from shardforge.adapters.collector import OldGarbage, keep_young_objects_few
 
 
-async def test_objects_that_replace_others_do_not_stay_young():
+async def test_objects_that_replace_others_do_not_stay_young(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(collector, "WORK_SECONDS", 0.0001)
     rows = [[n] for n in range(50_000)]
     keep_young_objects_few()
     for at in range(len(rows)):

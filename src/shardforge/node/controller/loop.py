@@ -137,6 +137,8 @@ class ClusterController:
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
         self._changed = asyncio.Event()
         self.lull = Lull(BALANCE_SECONDS + 2 * ROUND_SECONDS)
+        self._lulled = False
+        """Whether the last round has left the planning out."""
         host.listen(self._on_change)
 
     @property
@@ -346,7 +348,7 @@ class ClusterController:
         last = None if node in self._unheard else self.reports.get(node)
         while True:
             book = self._peering.book
-            report = await self._peering.report_from(node, None if last is None else last.book)
+            report = await self._peering.report_from(node, last)
             if book is self._peering.book:
                 return report
 
@@ -417,7 +419,8 @@ class ClusterController:
                 await self._raise_version()
             except DatabaseError as error:
                 log.warning("the cluster could not be looked after: %s", error)
-            await self._clock.sleep(min(self._pause(), SECONDS_A_SHARD * len(self.map.shards)))
+            if not self._lulled or self._changed.is_set():
+                await self._clock.sleep(min(self._pause(), SECONDS_A_SHARD * len(self.map.shards)))
             due = self._asked_at + self._pause() - self.now()
             try:
                 async with asyncio.timeout(min(due, STEP_SECONDS) if self._watched else due):
@@ -461,7 +464,8 @@ class ClusterController:
         self.liveness.down_after = self.config.replication.down_after_sec
         self.liveness.listen(now)
         self._look_at_links(now)
-        if self.lull.skips(now, self._idle_state(told)):
+        self._lulled = self.lull.skips(now, self._idle_state(told))
+        if self._lulled:
             return
         sights = {sight.descriptor.id: sight for sight in overview(shards, told, self.usage, self.health.problems)}
         whole = self.map.whole and len(sights) == len(shards)
@@ -564,7 +568,7 @@ class ClusterController:
         if report is not None:
             rest = [one for one in report.shards if one.shard not in shards]
             damaged = {shard: why for shard, why in report.damaged.items() if shard not in shards}
-            self.reports[node] = replace(report, shards=rest, damaged=damaged)
+            self.reports[node] = replace(report, shards=rest, damaged=damaged, edition=0)
 
     def _holdings(self) -> dict[NodeId, set[ShardId]]:
         """The shards that nodes which were asked lately, and this one, have replicas of."""

@@ -9,7 +9,7 @@ from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.health import Problems
 from shardforge.cluster.placement import ShardState
 from shardforge.cluster.usage import ShardUse, Usage
-from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.ids import NodeId, ShardId
 from shardforge.node.reports import NodeReport, ShardReport
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import ShardDescriptor
@@ -70,5 +70,6 @@ def overview(
 
 def essence(report: NodeReport) -> object:
     """The part of a report that stays the same at rest. The meta shard has requests and entries even then."""
-    shards = [one if one.shard != META_SHARD else (one.lead, one.members, one.failure) for one in report.shards]
-    return shards, report.damaged, report.repaired, report.pressure, report.shard_room
+    meta = [(one.lead, one.members, one.failure) for one in report.meta_shard]
+    shards = report.edition or report.data_shards
+    return meta, shards, report.damaged, report.repaired, report.pressure, report.shard_room

@@ -29,6 +29,7 @@ from shardforge.rpc.calls import A, Method, R
 from shardforge.shard.client import ShardClient
 from shardforge.shard.command import Absorb, BeginMerge, Merge, Seal
 from shardforge.shard.descriptor import ShardDescriptor, Span, tiles
+from shardforge.shard.rest import Lull
 from shardforge.shard.weights import size_of
 from shardforge.storage.engine import Pair
 from shardforge.txn.shards import shardmap
@@ -68,13 +69,18 @@ class ShardMap:
         self._writing = asyncio.Lock()
         self._working: dict[ShardId, asyncio.Task[Any]] = {}
         self._closed = False
+        self._listed: tuple[int, list[ShardDescriptor]] = (0, [])
+        """The known shards, as of a generation of the router."""
 
     # ---- which shards there are ------------------------------------------------------------------
 
     @property
     def shards(self) -> list[ShardDescriptor]:
         """The known shards, in key order."""
-        return [shard.descriptor for shard in self._client.router.shards if shard.descriptor.epoch]
+        router = self._client.router
+        if self._listed[0] != router.generation:
+            self._listed = router.generation, [shard.descriptor for shard in router.shards if shard.descriptor.epoch]
+        return self._listed[1]
 
     @property
     def whole(self) -> bool:
@@ -113,12 +119,20 @@ class ShardMap:
 
     async def run(self) -> None:
         """Keep the rows true until cancelled."""
+        lull, client = Lull(), self._client
         while True:
+            stillness = client.host.stillness
+            if lull.skips(client.now(), stillness and (stillness, client.router.generation)):
+                await self._clock.sleep(TICK_SECONDS)
+                continue
             try:
                 await self.keep_up()
             except DatabaseError as error:
                 log.debug("the shard map is not up to date yet: %s", error)
+                lull.end()
             settled = self.whole and all(row.settled for row in self.rows.values())
+            if self._working or not settled:
+                lull.end()
             await self._clock.sleep(TICK_SECONDS if settled else RETRY_SECONDS)
 
     async def keep_up(self) -> None:

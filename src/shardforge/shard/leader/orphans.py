@@ -52,6 +52,12 @@ class Orphans:
             task = self._jobs[kind, number] = self._leader.tasks.spawn(job())
             task.add_done_callback(lambda _: self._jobs.pop((kind, number)))
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing can become due before the next call, entry or change of the roster."""
+        leader = self._leader
+        return leader.open and not (self._jobs or leader.holders or leader.pending.commits)
+
     def tick(self) -> None:
         """Begin what is due."""
         leader = self._leader

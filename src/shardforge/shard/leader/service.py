@@ -30,7 +30,7 @@ from shardforge.shard.leader.allocation import Allocation
 from shardforge.shard.leader.garbage import GarbageCollector
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import CommitListener, Leader
-from shardforge.shard.leader.messages import Answer, Call, Handled, Handler, MovedError, TxnCall
+from shardforge.shard.leader.messages import Answer, Call, Handled, Handler, MovedError, Renew, TxnCall
 from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.leader.reads import RemoteFilters
 from shardforge.shard.leader.reclaim import begin_tenure
@@ -39,6 +39,7 @@ from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.replica import Replica
 from shardforge.shard.replies import Later
+from shardforge.shard.rest import Lull
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 
@@ -84,6 +85,7 @@ class Leaders:
         self._tasks = Tasks()
         self._inbox = Inbox(self.led, client.network, self.host.peers)
         self._orphans: dict[ShardId, Orphans] = {}
+        self._orphans_lull = Lull()
         self._former: dict[ShardId, NodeId] = {}
         """The other node that has last led each shard."""
         self._reshaping: list[ShardId] = []
@@ -168,7 +170,7 @@ class Leaders:
     def _takes(self, leader: Leader, call: Call[Answer]) -> bool:
         if isinstance(call, TxnCall) and not (leader.open and incarnation_of(call.txn) in self.oracle.members):
             return False
-        return not leader.over and leader.lease.held()
+        return not leader.over and leader.lease.held(type(call) is Renew)
 
     async def _answer_later(self, leader: Leader, call: Call[A], begun: Coroutine[Any, Any, A] | None) -> A:
         while True:
@@ -269,6 +271,7 @@ class Leaders:
     def _on_roster(self) -> None:
         before, self._members = self._members, self.oracle.members
         if dead := before.keys() - self._members.keys():
+            self._orphans_lull.end()
             for leader in self.led.values():
                 leader.has_strays = True
                 self.locks_lost += len(dead.intersection(map(incarnation_of, leader.holders)))  # rule R8
@@ -276,11 +279,18 @@ class Leaders:
     async def watch(self) -> None:
         """Look after slow calls and orphans, until cancelled."""
         while True:
-            await self.clock.sleep(orphans.TICK_SECONDS)
+            await self.clock.sleep(self.host.pause(orphans.TICK_SECONDS))
             self._inbox.tick()
             self.client.tick(orphans.TICK_SECONDS)
+            self._tick_orphans()
+
+    def _tick_orphans(self) -> None:
+        stillness = self.host.stillness
+        if not self._orphans_lull.skips(self.client.now(), stillness):
             for watch in list(self._orphans.values()):
                 watch.tick()
+            if stillness is not None and not all(watch.is_idle for watch in self._orphans.values()):
+                self._orphans_lull.end()
 
     async def stop(self) -> None:
         """End all tenures, for good."""

@@ -112,12 +112,12 @@ class Authority:
         state = self.state
         return state.term if state is not None and state.lease.held() else 0
 
-    async def _leased(self) -> ControllerState:
+    async def _leased(self, *, upkeep: bool = False) -> ControllerState:
         while True:
             state = self.state
             if state is None:
                 raise MovedError
-            if state.lease.held():
+            if state.lease.held(upkeep):
                 return state
             await self._host.heard()
 
@@ -288,7 +288,7 @@ class Authority:
 
     async def renew(self, call: Renew) -> News:
         """Renew a process's lease, unless it is overdue or excluded, and tell it the horizon."""
-        state = await self._leased()
+        state = await self._leased(upkeep=True)
         members = state.meta.ledger.roster.members
         overdue = state.silences.get(call.incarnation, 0.0) >= DEAD_SECONDS
         if overdue or call.incarnation not in members or members[call.incarnation] in self.excluded:
