@@ -8,6 +8,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.budget import Budget
 from shardforge.sql.execute.constraints import deferral
+from shardforge.sql.execute.spilling import accounts
 from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.storage.spill import SpillSpace
 from tests.inprocess import MEMORY, failure, run, run_script, running_node, session_of
@@ -112,6 +113,12 @@ async def test_files_change_no_answer(name):
     assert await answers(STREAMING, LITTLE, name) == await answers(MEMORY, MEMORY.sql.work_memory, name)
 
 
+def leave_little(node, monkeypatch):
+    monkeypatch.setattr(accounts, "STEP_BYTES", LITTLE)
+    monkeypatch.setattr(accounts, "WAIT_SECONDS", 0)
+    node.instance.budget.limit = LITTLE
+
+
 @pytest.mark.parametrize(
     "definitions",
     [
@@ -119,9 +126,11 @@ async def test_files_change_no_answer(name):
         "CREATE PUBLICATION a FOR TABLE p",
     ],
 )
-async def test_what_cannot_go_to_a_file_is_refused(definitions):
+async def test_what_cannot_go_to_a_file_is_refused_when_the_node_has_no_room(definitions, monkeypatch):
     async with running_node() as node:
         session = await prepared(node, definitions)
+        await run(session, f"UPDATE p SET id = {MIRRORED}")
+        leave_little(node, monkeypatch)
         assert (await failure(session, f"UPDATE p SET id = {MIRRORED}")).sqlstate == "53200"
 
 
@@ -129,6 +138,7 @@ async def test_a_plan_with_deferred_checks_counts_once(monkeypatch):
     monkeypatch.setattr(deferral, "FEW_TASKS", 0)
     async with running_node() as node:
         session = await prepared(node, f"{KEY} {DEFERRED}")
+        leave_little(node, monkeypatch)
         loop = "DO $$BEGIN FOR g IN 1..30 LOOP {}; END LOOP; END$$"
         await run(session, loop.format("UPDATE c SET p = p + 1 WHERE id = g"))
         different = loop.format("EXECUTE format('UPDATE c AS c%s SET p = p + 1 WHERE id = 1', g)")

@@ -77,7 +77,7 @@ class Deferral:
             checks.add(pending.task, pending.items)
         if len(checks.tasks) > counted:
             if self._plans is None:
-                self._plans = context.account()
+                self._plans = context.spools().account()
             self._plans.hold_bytes((len(checks.tasks) - counted) * TASK_BYTES)
         return due
 

@@ -125,7 +125,7 @@ class Journal:
             freed.update(key for update in some for key in update.gives)
             noted = run.spools.extended(noted, some)
         if noted:
-            with run.exec.account() as account:
+            with run.spools.account() as account:
                 steps = _ordered_steps(noted, freed, KeySet(run.spools), account)
                 while ready := list(islice(steps, PORTION_ROWS)):
                     self._write(ready, run)

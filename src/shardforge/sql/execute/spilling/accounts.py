@@ -33,6 +33,7 @@ class Allowance:
     def __del__(self) -> None:
         if self._drawn:  # the collector may run on another thread, so nobody is woken
             self.budget.statements -= self._drawn
+            self._drawn = 0  # a spool's finalizer may come after this one
 
     def add(self, size: int) -> None:
         """Count so many bytes more, or less."""

@@ -8,6 +8,7 @@ So one piece of code changes three rows and three million, in the same order of 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -88,8 +89,8 @@ class Spools:
         return seen
 
     def account(self) -> Account:
-        """An account with the whole limit to itself, for rows that cannot go to a file."""
-        self._accounts.append(Account(Allowance(self._limit, self._budget, self._spill)))
+        """An account for rows that cannot go to a file. Only the node's budget limits it."""
+        self._accounts.append(Account(Allowance(sys.maxsize, self._budget, self._spill)))
         return self._accounts[-1]
 
     def _for_lookups(self) -> Allowance:
