@@ -123,3 +123,24 @@ def test_stones_stay_until_the_shard_is_compacted(monkeypatch, row_locks):
     monkeypatch.setattr(garbage, "SWEEP_PAIRS", 200)
     monkeypatch.setattr(garbage, "QUEUE_MAX", 10)
     play(scene, row_locks=row_locks)
+
+
+def test_deletions_that_a_backup_needs_hold_up_no_sweep():
+    looked = []
+
+    async def endless(_collector, leader):
+        looked.append(leader.replica.id)
+        await asyncio.Event().wait()
+
+    async def scene(cluster, client):
+        await client.run("DELETE FROM t WHERE id > 150")
+        await until(lambda: looked, 3 * RETENTION)
+        await client.run("DELETE FROM t")
+        await until(lambda: not versions(cluster), 3 * RETENTION)
+
+    step = Sweep.step
+    with (
+        patch.object(garbage.GarbageCollector, "forget_deletions", endless),
+        patch.object(Sweep, "step", lambda sweep, horizon, _since: step(sweep, horizon, 1)),
+    ):
+        play(scene, row_locks=20)

@@ -14,6 +14,7 @@ Invariant: of each key, the newest version at or before the horizon stays, unles
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from bisect import bisect_right
 from collections import deque
@@ -115,6 +116,9 @@ class GarbageCollector:
         """The horizon at which a shard is swept: its first `unqueued_until`, so that later ones do not put it off."""
         self._with_stones: dict[ShardId, int] = {}
         """Shards in which a sweep has left stones, and until when at most, by the monotonic clock."""
+        self._forgetting = asyncio.Lock()
+        self._to_forget: set[Leader] = set()
+        """The leaders whose remembered deletions wait for that lock."""
         self._sweeps = 0
         self._last = Timestamp(0)
         self._idle_since_us = 0
@@ -127,6 +131,7 @@ class GarbageCollector:
     def inherit(self, leader: Leader) -> None:
         """A tenure ends. Its keys may be led here again, after a split for instance."""
         self._forget_sweeps(leader.replica.id)
+        self._to_forget.discard(leader)
         if leader.replica.led_term:
             self._unsorted.append(leader.garbage)
         else:
@@ -318,10 +323,22 @@ class GarbageCollector:
         try:
             if sweeps:
                 await self.sweep(leader)
-            await self.forget_deletions(leader)
+            start, end = mvcc.deletions_span(*leader.descriptor.span.bounds)
+            if leader.open and leader not in self._to_forget and leader.engine.first(start, end) is not None:
+                self._to_forget.add(leader)
+                _ = leader.tasks.spawn(self._forget_in_turn(leader))  # it may take minutes, and frees little space
         except (StorageError, EngineClosedError) as error:
             logger.debug("shard %d is not swept now: %s", leader.replica.id, error)
             self._unswept[leader.replica.id] = self._oracle.last
+
+    async def _forget_in_turn(self, leader: Leader) -> None:
+        async with self._forgetting:
+            self._to_forget.discard(leader)
+            try:
+                await self.forget_deletions(leader)
+            except (StorageError, EngineClosedError) as error:
+                logger.debug("shard %d keeps its remembered deletions for now: %s", leader.replica.id, error)
+                self._unswept[leader.replica.id] = self._oracle.last
 
     async def forget_deletions(self, leader: Leader) -> None:
         """Remove what a shard remembers of deletions that no backup asks for any more."""
