@@ -332,13 +332,15 @@ class GarbageCollector:
             self._unswept[leader.replica.id] = self._oracle.last
 
     async def _forget_in_turn(self, leader: Leader) -> None:
-        async with self._forgetting:
-            self._to_forget.discard(leader)
-            try:
-                await self.forget_deletions(leader)
-            except (StorageError, EngineClosedError) as error:
-                logger.debug("shard %d keeps its remembered deletions for now: %s", leader.replica.id, error)
-                self._unswept[leader.replica.id] = self._oracle.last
+        await self._forgetting.acquire()
+        self._to_forget.discard(leader)
+        try:
+            await self.forget_deletions(leader)
+        except (StorageError, EngineClosedError) as error:
+            logger.debug("shard %d keeps its remembered deletions for now: %s", leader.replica.id, error)
+            self._unswept[leader.replica.id] = self._oracle.last
+        finally:
+            self._forgetting.release()
 
     async def forget_deletions(self, leader: Leader) -> None:
         """Remove what a shard remembers of deletions that no backup asks for any more."""
