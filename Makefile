@@ -140,7 +140,7 @@ bench-applications: $(READY) $(RUNS)/.ready  ## Wagtail, Synapse, Prefect and Da
 kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.kill --kills 200
 
-chaos-soak: $(READY) $(RUNS)/.ready  ## random kills, pauses, cuts and restarts of real nodes under load; about 15 minutes
+chaos-soak: $(READY) $(RUNS)/.ready  ## random kills, pauses, cuts and restarts of real nodes under load; about 25 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.chaos --nodes 5 --rounds 100
 
 spread-soak: $(READY) $(RUNS)/.ready  ## two million rows on three nodes, then two join, and nodes are killed while shards move; at most half an hour
