@@ -323,13 +323,16 @@ class GarbageCollector:
         try:
             if sweeps:
                 await self.sweep(leader)
-            start, end = mvcc.deletions_span(*leader.descriptor.span.bounds)
-            if leader.open and leader not in self._to_forget and leader.engine.first(start, end) is not None:
-                self._to_forget.add(leader)
-                _ = leader.tasks.spawn(self._forget_in_turn(leader))  # it may take minutes, and frees little space
+            self._forget_later(leader)
         except (StorageError, EngineClosedError) as error:
             logger.debug("shard %d is not swept now: %s", leader.replica.id, error)
             self._unswept[leader.replica.id] = self._oracle.last
+
+    def _forget_later(self, leader: Leader) -> None:
+        start, end = mvcc.deletions_span(*leader.descriptor.span.bounds)
+        if leader.open and leader not in self._to_forget and leader.engine.first(start, end) is not None:
+            self._to_forget.add(leader)
+            _ = leader.tasks.spawn(self._forget_in_turn(leader))  # it may take minutes, and frees little space
 
     async def _forget_in_turn(self, leader: Leader) -> None:
         await self._forgetting.acquire()
