@@ -58,7 +58,7 @@ def _columnar(
     if machine is not None:
         return ColumnarQueries(SharedCopy(machine, catalog, store.membership, clock, config, spill), instance.telemetry)
     directory = None if spill.directory is None else spill.directory / "columns"
-    copy = ColumnarCopy(catalog, workers, store.services.blocking, clock, config, directory, spill)
+    copy = ColumnarCopy(catalog, workers, store.services.blocking, clock, config, directory, spill, instance.budget)
     instance.budget.users["columns"] = lambda: copy.memory
     keeper = Keeper(copy, catalog, workers, instance.usage, clock, renewer.commits)
     return ColumnarQueries(copy, instance.telemetry, keeper.run(), CopyService(copy, catalog, store.membership).run())

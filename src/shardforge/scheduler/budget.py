@@ -2,6 +2,7 @@
 
 Caches, transactions, columns, vectors and workers each have a limit of their own. Statements get what these leave,
 because a statement can go on with temporary files, or wait. Large transactions stream sooner where little is left.
+Columns give way to vectors: they still work with less memory, and an index does not.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from shardforge.scheduler.waiting import Signal
 
 LEAST_PART: Final = 8
 """Statements may have an eighth of the limit whatever the others hold, so that none of those can stop them all."""
+LASTING: Final = ("program", "caches", "vectors")
+"""These users keep their memory whoever else needs it."""
 
 
 class Budget:
@@ -41,6 +44,12 @@ class Budget:
         """The bytes that a user with so many should take at most. Statements give way to it, down to their eighth."""
         least = self.limit // LEAST_PART
         return max(self.free + self.statements - least, least - used)
+
+    @property
+    def room_for_columns(self) -> int:
+        """The bytes that the lasting users and the statements' eighth leave."""
+        lasting = sum([self.users[name]() for name in LASTING if name in self.users])
+        return self.limit - self.limit // LEAST_PART - lasting
 
     def usage(self) -> dict[str, int]:
         """The bytes of every user."""

@@ -15,6 +15,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, aclosing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -24,12 +25,13 @@ from shardforge.config import ColumnsConfig
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.columnar.database import Database, Reader
+from shardforge.sql.columnar.database import LACKS_MEMORY, Database, Reader
 from shardforge.sql.columnar.filling import Filled, Filling, ForeignRowsError, is_for_worker
 from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges, Viewer, logged, overlay_of
@@ -47,6 +49,8 @@ QUERY_BYTES = 128 << 20
 """Fewer run where `columns.memory` has less than this for each."""
 OVERHEAD_BYTES = 128 << 20
 """DuckDB's limit leaves out the libraries themselves, and results while they are being made."""
+LEAST_BYTES = 64 << 20
+"""Where the budget leaves DuckDB less than this, there is no copy."""
 FILLINGS_MAX = 2
 """Tables that are filled at once; others wait."""
 RETRY_SECONDS = 10.0
@@ -71,6 +75,7 @@ class ColumnarCopy:
         config: ColumnsConfig,
         directory: Path | None,
         spill: SpillSpace,
+        budget: Budget,
     ) -> None:
         """`spill`: where results wait that are large. When its disk is nearly full, there is no copy."""
         self.config = config
@@ -84,6 +89,7 @@ class ColumnarCopy:
         self.asked_at: dict[int, float] = {}
         """When a query has last asked for each table."""
         self._spill = spill
+        self._budget = budget
         self._catalog = catalog
         self._coordinator = catalog.coordinator
         self._workers = workers
@@ -113,7 +119,21 @@ class ColumnarCopy:
     @property
     def memory(self) -> int:
         """The bytes that DuckDB may take, and those of its results."""
-        return 0 if self._database is None else self.config.memory + OVERHEAD_BYTES + self._database.result_bytes
+        return 0 if self._database is None else self._database.memory + OVERHEAD_BYTES + self._database.result_bytes
+
+    def _allowed_memory(self) -> int:
+        """The limit for DuckDB that fits the budget, or 0. It goes by halves, as a new limit takes a new start."""
+        size, room = self.config.memory, self._budget.room_for_columns - OVERHEAD_BYTES
+        while size > room:
+            size //= 2
+            if size < LEAST_BYTES:
+                return 0
+        return size
+
+    @property
+    def is_too_large(self) -> bool:
+        """Whether others need the memory with which it was opened."""
+        return self._database is not None and self._database.memory > self._allowed_memory()
 
     @property
     def damaged(self) -> bool:
@@ -124,7 +144,10 @@ class ColumnarCopy:
         """The database. Raises NotCopiedError."""
         async with self._opening:
             if self._database is None:
-                self._database, self.stored = await Database.open(self._blocking, self._directory, self.config)
+                config = replace(self.config, memory=self._allowed_memory())
+                if not config.memory:
+                    raise NotCopiedError(LACKS_MEMORY)
+                self._database, self.stored = await Database.open(self._blocking, self._directory, config)
             return self._database
 
     async def close(self, *, remove: bool = False) -> None:
@@ -210,7 +233,8 @@ class ColumnarCopy:
         if number in self._preparing:
             return self._preparing[number]
         retry_at = self._failed_at.get(number, -RETRY_SECONDS) + RETRY_SECONDS
-        if self.lacks_space() or self.damaged or self.now() < retry_at or self.committed(table) is None:
+        has_room = self._allowed_memory() and not self.lacks_space()
+        if not has_room or self.damaged or self.now() < retry_at or self.committed(table) is None:
             return None
         self._failed_at.pop(number, None)
         snapshots = self._coordinator.snapshots

@@ -62,6 +62,8 @@ class Database:
     """An open database. Made by `open`."""
 
     def __init__(self, connection: Cursor, blocking: Blocking, directory: Path | None, memory: int) -> None:
+        self.memory = memory
+        """DuckDB's own limit."""
         self.damaged = False
         """Whether DuckDB has met an error after which nothing of it is used."""
         self.result_bytes = 0

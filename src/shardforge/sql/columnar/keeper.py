@@ -80,7 +80,7 @@ class Keeper:
         try:
             while True:
                 await self._clock.sleep(TICK_SECONDS)
-                if copy.is_open and (copy.damaged or copy.lacks_space()):
+                if copy.is_open and (copy.damaged or copy.lacks_space() or copy.is_too_large):
                     await self._give_up()
                     surveyed = -1
                 last = self._commits()
@@ -101,7 +101,9 @@ class Keeper:
             await self._stop_survey()
 
     async def _give_up(self) -> None:
-        why = "it cannot be read" if self._copy.damaged else "the disk is nearly full"
+        why = "vector indexes need its memory"
+        if self._copy.damaged or self._copy.lacks_space():
+            why = "it cannot be read" if self._copy.damaged else "the disk is nearly full"
         log.info("the columnar copy is given up, because %s", why)
         await self._stop_survey()
         await self._copy.close(remove=True)

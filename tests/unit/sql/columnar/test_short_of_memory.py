@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from shardforge.sql.columnar import database, queries
 from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.peers import until
 
 COLUMNS_BYTES = 64 << 20
 CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=100, wait_ms=60_000, memory=COLUMNS_BYTES))
@@ -47,3 +48,15 @@ async def test_rows_answer_when_duckdb_runs_out_of_memory(monkeypatch):
         await run(session, TABLE)
         assert await run(session, "SELECT max(n) FROM t") == [(ROWS,)]
         assert node.telemetry.columnar_refused_for == {database.LACKS_MEMORY: 1}
+
+
+async def test_columns_give_way_to_vectors():
+    config = replace(CONFIG, cluster=replace(CONFIG.cluster, memory=1 << 30), columns=replace(CONFIG.columns, memory=0))
+    async with running_node(config) as node:
+        session, budget = session_of(node), node.instance.budget
+        await run(session, TABLE)
+        for vectors, columns in ((0, 384), (100, 256), (256, 192), (400, 0), (0, 384)):
+            budget.users["vectors"] = lambda size=vectors << 20: size
+            await until(lambda: budget.free >= budget.limit // 8)
+            assert await run(session, "SELECT max(n) FROM t") == [(ROWS,)]
+            assert budget.usage()["columns"] == columns << 20
