@@ -227,3 +227,13 @@ def test_identifiers_are_quoted_as_psycopg_quotes_them(server: ServerProcess) ->
         connection.execute(sql.SQL("INSERT INTO {} VALUES (1)").format(name))
         assert connection.execute(sql.SQL("SELECT count(*) FROM {}").format(name)).fetchone() == (1,)
         connection.execute(sql.SQL("DROP TABLE {}").format(name))
+
+
+def test_only_the_simple_protocol_shows_the_many_rows_that_a_rule_selects(server: ServerProcess) -> None:
+    with server.connect() as connection:
+        connection.execute("CREATE TEMP TABLE ruled (id int)")
+        connection.execute("CREATE RULE a AS ON INSERT TO ruled DO ALSO SELECT generate_series(1, 3000)")
+        simple = connection.execute("INSERT INTO ruled VALUES (1)")
+        assert (simple.statusmessage, len(simple.fetchall())) == ("INSERT 0 1", 3000)
+        extended = connection.execute("INSERT INTO ruled VALUES (%s)", [2])
+        assert (extended.statusmessage, extended.description) == ("INSERT 0 1", None)

@@ -261,8 +261,7 @@ class Output:
     ) -> str:
         """All rows and CommandComplete; returns the tag."""
         count = 0
-        if outcome.packed_batches is not None:
-            assert columns is not None, "batches have columns"
+        if outcome.packed_batches is not None and columns is not None:  # a rule's SELECT may be undescribed
             async for batch in outcome.packed_batches:
                 count += len(batch)
                 await self.rows(batch, columns, formats)

@@ -243,7 +243,7 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
     shown = prepared.steps is None or prepared.columns is not None  # else they come from a rule's SELECT
     columns = outcome.columns or () if shown else ()
     batches = outcome.batches
-    if batches is None:
+    if batches is None or not shown:
         rows = outcome.rows or [] if shown else []
         last = outcome.tag.rsplit(" ", 1)[-1]
         return Rows(columns, rows, int(last) if last.isdigit() else len(rows))

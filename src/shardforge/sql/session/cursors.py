@@ -12,6 +12,7 @@ from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.execute.context import BATCH_ROWS, Account
 from shardforge.sql.execute.cursors import ALL_ROWS, chunks
 from shardforge.sql.execute.spilling.held_rows import HeldRows, Stretch, let_go
+from shardforge.sql.execute.spilling.spools import Spools
 from shardforge.sql.routines.fragments import Rows
 from shardforge.sql.session.outcome import Outcome, Row
 
@@ -259,10 +260,24 @@ async def once(rows: list[Row]) -> AsyncIterator[list[Row]]:
     yield rows
 
 
+async def spooled(outcome: Outcome, spools: Spools) -> Sequence[Row]:
+    """All rows of a statement, in files if they are many. Raises what the statement raises, and as `Spools.of`."""
+    batches = outcome.batches
+    if batches is None:
+        return outcome.rows or []
+    rows: Sequence[Row] = []
+    try:
+        async for batch in batches:
+            rows = spools.extended(rows, batch)
+    finally:
+        await batches.aclose()
+    return rows
+
+
 def returned(tag: str, columns: tuple[OutputColumn, ...] | None, count: int, rows: Sequence[Row]) -> Outcome:
     """The outcome of a change, and of many RETURNING rows so many at a time as can be sent between two pauses."""
     if columns is not None and len(rows) > BATCH_ROWS:
-        return Outcome(tag, columns, batches=_in_batches(rows))
+        return Outcome(f"{tag} {count}", columns, batches=_in_batches(rows), is_counted=True)
     return Outcome(f"{tag} {count}", columns, rows=None if columns is None else list(rows))
 
 

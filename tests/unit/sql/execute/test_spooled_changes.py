@@ -33,6 +33,8 @@ INDEXED_KEY = f"CREATE INDEX ON c (p); {KEY}"
 DEFERRED = "DEFERRABLE INITIALLY DEFERRED"
 ORPHANS = f"INSERT INTO c SELECT -g, -g FROM {SERIES}"
 UNIQUE = "ALTER TABLE p ADD UNIQUE (n)"
+VIEW = "CREATE MATERIALIZED VIEW v AS SELECT n FROM p; CREATE UNIQUE INDEX ON v (n)"
+REFRESH = "REFRESH MATERIALIZED VIEW CONCURRENTLY v"
 
 CASES = {
     "the last parent has a child": (f"DELETE FROM c WHERE id < {ROWS}; {KEY}", "DELETE FROM p", "23503"),
@@ -79,6 +81,21 @@ CASES = {
         "21000",
     ),
     "merge": ("", "MERGE INTO p USING c ON c.p = p.id WHEN MATCHED THEN UPDATE SET id = -c.id", None),
+    "a rule selects more rows than are changed": (
+        "CREATE RULE a AS ON INSERT TO c DO ALSO SELECT * FROM p",
+        "INSERT INTO c VALUES (0, 0)",
+        None,
+    ),
+    "a rule returns": (
+        "CREATE RULE a AS ON INSERT TO c DO INSTEAD INSERT INTO p VALUES (new.id, new.p) RETURNING *",
+        f"{ORPHANS} RETURNING *",
+        None,
+    ),
+    "a view's last new row repeats its first": (
+        f"{VIEW}; UPDATE p SET n = 1 WHERE id = {ROWS}",
+        REFRESH,
+        "21000",
+    ),
     "published keys": ("CREATE PUBLICATION a FOR TABLE p", "UPDATE p SET id = id - 1", None),
 }
 
@@ -111,6 +128,29 @@ async def answers(config, memory, name):
 @pytest.mark.parametrize("name", CASES)
 async def test_files_change_no_answer(name):
     assert await answers(STREAMING, LITTLE, name) == await answers(MEMORY, MEMORY.sql.work_memory, name)
+
+
+async def test_a_concurrent_refresh_finds_the_difference_in_files():
+    async with running_node() as node:
+        session = await prepared(node, VIEW)
+        for change in ("NULL WHERE id % 3 = 0", "-id WHERE id % 2 = 0", "NULL WHERE id % 5 = 0", "id"):
+            await run(session, f"UPDATE p SET n = {change}")
+            files = node.instance.spill.files
+            await run(session, REFRESH)
+            assert node.instance.spill.files > files
+            assert await run(session, "SELECT n FROM v ORDER BY n") == await run(session, "SELECT n FROM p ORDER BY n")
+        assert node.instance.spill.used == node.instance.budget.statements == 0
+
+
+async def test_the_tag_counts_the_changed_rows_however_many_a_rule_selects():
+    definitions, statement, _ = CASES["a rule selects more rows than are changed"]
+    async with running_node() as node:
+        session = await prepared(node, definitions)
+        rows, tag = await session.execute(statement)
+        assert (len(rows), tag) == (ROWS, "INSERT 0 1")
+        counted = "INSERT INTO c VALUES (-1, 0); GET DIAGNOSTICS n = ROW_COUNT; ASSERT n = 1"
+        await run(session, f"DO $$DECLARE n int; BEGIN {counted}; END$$")
+        assert node.instance.spill.used == 0
 
 
 def leave_little(node, monkeypatch):

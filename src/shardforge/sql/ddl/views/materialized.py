@@ -6,15 +6,16 @@ Source: PostgreSQL 15, src/backend/commands/matview.c.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.hashtables import table_for
-from shardforge.scheduler.yielding import each
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.descriptors import Index, Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -28,8 +29,9 @@ from shardforge.sql.ddl.tables.truncate import empty
 from shardforge.sql.ddl.views.query import resolve_query, stored_text
 from shardforge.sql.ddl.views.query_uses import columns_used, routines_used, types_used
 from shardforge.sql.ddl.views.statements import uses_temporary
-from shardforge.sql.execute.context import Run, portions
+from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.target import Changed, Target
+from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.plan.changes import ChangePlanner
 
 COMPUTED: Final = "computed"
@@ -113,37 +115,63 @@ async def mark_populated(ddl: Ddl, table: Table, *, populated: bool) -> Table:
     return changed
 
 
-async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[tuple[object, ...]]) -> None:
+async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[Row]) -> None:
     """Delete and insert what makes the difference between the stored rows and these. Raises: 21000, 23505."""
-    target = Target(ChangePlanner(ddl.catalog).of_table(table))
-    writer, numbers = target.writer, ddl.store.row_numbers
-    identities = Pile(writer.encode((*row, 0)) for row in each(rows))
-    wanted = table_for(len(rows))
-    gone: list[Changed] = Pile()
-    for identity in each(identities):
-        wanted[identity] = wanted.get(identity, 0) + 1
-        if wanted[identity] > 1 and None not in writer.decode(identity):
-            message = f'new data for materialized view "{table.name}" contains duplicate rows without any null columns'
+    target, run = Target(ChangePlanner(ddl.catalog).of_table(table)), Run(ddl.ctx.execution, ())
+    with closing(run.spools):
+        difference = _Difference(target, run.spools)
+        for some in portions(rows):
+            difference.add_new(some)
+        async for chunk in scan_rows(ddl, table):
+            difference.add_stored(chunk)
+        for portion in portions(difference.gone):
+            await target.taken([change.key for change in portion], run)
+            await target.delete(portion, run)
+            await run.changed()
+        for part in difference.missing():
+            made = [(*row, await ddl.store.row_numbers.rowid(table.storage_id)) for row in part]
+            await target.insert(made, run, numbered=True)
+            await run.changed()
+        await run.finish()
+
+
+class _Difference:
+    """Compares any number of new rows with the stored ones, by their encodings without the row number.
+
+    Rows with a NULL may repeat. One copy of such a row stays, and the others are written again.
+    """
+
+    def __init__(self, target: Target, spools: Spools) -> None:
+        self._name, self._writer, self._spools = target.table.name, target.writer, spools
+        self._wanted, self._kept = KeySet(spools), KeySet(spools)
+        self._distinct: Sequence[bytes] = []
+        self._repeated: Sequence[bytes] = []
+        self.gone: Sequence[Changed] = []
+
+    def add_new(self, rows: Sequence[Row]) -> None:
+        """All new rows come before the stored ones. Raises 21000."""
+        encoded = [self._writer.encode((*row, 0)) for row in each(rows)]
+        distinct = self._wanted.fresh(encoded)
+        repeated = list((Counter(encoded) - Counter(distinct)).elements())
+        if any(None not in self._writer.decode(one) for one in repeated):
+            message = f'new data for materialized view "{self._name}" contains duplicate rows without any null columns'
             raise QueryError(message, "21000")
-    async for chunk in scan_rows(ddl, table):
-        for key, row in chunk:
-            identity = writer.encode((*row[:-1], 0))
-            if wanted.get(identity):
-                wanted[identity] -= 1
-            else:
-                gone.append(Changed(key, row, None))
-    run = Run(ddl.ctx.execution, ())
-    for portion in portions(gone):
-        await target.taken([change.key for change in portion], run)
-        await target.delete(portion, run)
-        await run.changed()
-    missing_rows: list[tuple[object, ...]] = Pile()
-    for identity in each(identities):
-        if wanted[identity]:
-            wanted[identity] -= 1
-            missing_rows.append(writer.decode(identity))
-    for part in portions(missing_rows):
-        made = [(*row[:-1], await numbers.rowid(table.storage_id)) for row in part]
-        await target.insert(made, run, numbered=True)
-        await run.changed()
-    await run.finish()
+        self._distinct = self._spools.extended(self._distinct, distinct)
+        self._repeated = self._spools.extended(self._repeated, repeated)
+        yield_point()
+
+    def add_stored(self, rows: Sequence[tuple[bytes, Row]]) -> None:
+        """Decide which of these stay. Each comes with its key."""
+        keys = {self._writer.encode((*row[:-1], 0)): key for key, row in rows}
+        for unwanted in self._wanted.absent(list(keys)):
+            del keys[unwanted]
+        staying = {keys[one] for one in self._kept.fresh(keys)}
+        gone = [Changed(key, row, None) for key, row in rows if key not in staying]
+        self.gone = self._spools.extended(self.gone, gone)
+
+    def missing(self) -> Iterator[list[Row]]:
+        """The rows to insert, a portion at a time."""
+        for some in chain(map(self._kept.absent, portions(self._distinct)), portions(self._repeated)):
+            yield_point()
+            if some:
+                yield [self._writer.decode(one)[:-1] for one in some]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import replace
 from typing import Any
 
@@ -11,6 +12,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.dispatch import on_current_catalog
 from shardforge.sql.ddl.views import materialized
 from shardforge.sql.session.commands.ddl_context import SessionDdl
+from shardforge.sql.session.cursors import spooled
 from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.settings.restricted import as_owner
@@ -45,10 +47,10 @@ async def refresh(session: SessionState, node: Node, prepared: Prepared, params:
     ddl = Ddl(ctx, text)
     with as_owner(session, table):
         if node.get("concurrent"):
-            select = _rows_of(ddl, table)
-            rows, _ = await session.runner.fetch_all(await _run(session, prepared, select))
-            with context.transaction.as_of_now():
-                await materialized.replace_rows(ddl, table, rows)
+            with closing(context.spools()) as spools:
+                rows = await spooled(await _run(session, prepared, _rows_of(ddl, table)), spools)
+                with context.transaction.as_of_now():
+                    await materialized.replace_rows(ddl, table, rows)
         elif not node.get("skipData"):
             await _fill(session, ddl, table, prepared)
     return Outcome("REFRESH MATERIALIZED VIEW")

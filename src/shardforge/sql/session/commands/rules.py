@@ -24,7 +24,8 @@ from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule, enabled
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.parse.statements import parse_query
-from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.cursors import returned, spooled
+from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.plan_cache.prepared import Prepared, Step
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.stored.rules import (
@@ -243,13 +244,18 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     """Carry out the statements that take a statement's place."""
     prepared = session.refreshed(prepared)
     session.context_for(prepared)  # checks the rights
-    tag, rows, columns = f"{prepared.tag} 0", None, prepared.columns
-    for step in prepared.steps or ():
-        outcome = await session.runner.run(step.prepared, params)
-        found, own = await session.runner.fetch_all(outcome)
-        if prepared.columns is None and outcome.columns is not None:
-            columns, rows = outcome.columns, found  # a rule's SELECT, which only the simple protocol shows
-        if step.counts:
-            tag = f"{prepared.tag} {own.rsplit(' ', 1)[-1]}"
-            rows = found if step.prepared.columns else rows
-    return Outcome(tag, columns, rows=None if columns is None else rows or [])
+    count, columns, spools = 0, prepared.columns, session.context().spools()
+    rows: Sequence[Row] = []
+    try:
+        for step in prepared.steps or ():
+            outcome = await session.runner.run(step.prepared, params)
+            found = await spooled(outcome, spools)
+            if prepared.columns is None and outcome.columns is not None:
+                columns, rows = outcome.columns, found  # a rule's SELECT, which only the simple protocol shows
+            if step.counts:
+                count = int(outcome.complete(len(found)).rsplit(" ", 1)[-1])
+                rows = found if step.prepared.columns else rows
+    except BaseException:
+        spools.close()
+        raise
+    return returned(prepared.tag, columns, count, rows)
