@@ -5,7 +5,8 @@ split shard, dropped tables, and deleted rows. So a compaction is asked for:
 
     at once       after a split, and when a span was emptied
     by count      when versions and intents were removed, half as many as stay; on a nearly full disk, after any
-    when idle     after many were removed, as scans have to step over them until then; by count for small shards too
+    when idle     after many were removed, as scans have to step over them until then; by count for small shards too;
+                  and where the files are small for the number of removed versions, which may have been the wide ones
     at the start  for files in which nothing counts any more, as a stop may have come before one of the others
 """
 
@@ -32,6 +33,8 @@ WORTHWHILE_IDLE_BYTES: Final = 256 << 10
 """The same for a shard that is idle after versions were collected. Hundreds of small shards add up."""
 MANY_KEYS: Final = 10_000
 """A scan takes milliseconds to step over so many removed keys."""
+BYTES_A_KEY: Final = 4096
+"""An idle shard may rewrite so much for each removed key. So compactions cost no more than a multiple of the writes."""
 _VERSIONS: Final = b"v"
 _INTENTS: Final = b"i"
 """Two of `mvcc.KINDS`."""
@@ -95,14 +98,15 @@ class Compactor:
         if not self._removed or self.busy:
             return
         metrics, collected = self._machine.statistics(), _VERSIONS in self._removed_spans
-        ended = idle and collected
-        worthwhile = metrics.get("sst_bytes", 0) > (WORTHWHILE_IDLE_BYTES if ended else WORTHWHILE_BYTES)
+        ended, size = idle and collected, metrics.get("sst_bytes", 0)
+        worthwhile = size > (WORTHWHILE_IDLE_BYTES if ended else WORTHWHILE_BYTES)
         much = worthwhile and 2 * self._removed > metrics.get("keys_estimate", 0)
         if self._clock.monotonic_ns() < self._rest_until_ns and not (ended and much):
             return
         if much and collected and not lacks_space:  # the intents of deletions have no values, and were not counted
             self._removed_spans[_INTENTS] = _INTENTS, _INTENTS + b"\xff"
-        if much or lacks_space or (idle and self._removed >= MANY_KEYS):
+        cheap = ended and worthwhile and size <= BYTES_A_KEY * self._removed
+        if much or cheap or lacks_space or (idle and self._removed >= MANY_KEYS):
             self.want([(low, high + b"\x00") for low, high in self._removed_spans.values()])
             self._removed, self._removed_spans = 0, {}
 
