@@ -13,6 +13,7 @@ from typing import Any
 import typer
 
 import shardforge.client
+from docs.site.sentences import formatted
 from shardforge.cli.main import app
 
 MADE = "<!-- `make reference` writes this page from the code. Change the code, not the page. -->"
@@ -91,7 +92,7 @@ def commands() -> str:
         if own != shown:
             shared = [one for one in shown if one not in own]
             parts.append("It takes the [options that name a server](#options-that-name-a-server).")
-    return "\n\n".join([*parts, "## Options that name a server", _table(shared)]) + "\n"
+    return formatted("\n\n".join([*parts, "## Options that name a server", _table(shared)]) + "\n")
 
 
 def _signature(function: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
@@ -140,7 +141,7 @@ def api() -> str:
         parts.append(f"## {module}")
         for name in names:
             parts += _definition(module, name)
-    return "\n\n".join(filter(None, parts)) + "\n"
+    return formatted("\n\n".join(filter(None, parts)) + "\n")
 
 
 PAGES = {"commands.md": commands, "api.md": api}
