@@ -1,4 +1,4 @@
-"""What long statements cost other sessions, against the promise of docs/benchmarks.md.
+"""What long statements cost other sessions, against the promise of docs/design/scheduling.md.
 
     python -m bench.pauses [--three] [--only WORD,WORD] [--seconds 60] [--table FILE.md] [--stacks]
 

@@ -27,7 +27,7 @@ from shardforge.txn.reclaim import KEYS_A_PAGE
 from tests.paths import ROOT
 
 SOURCE = ROOT / "src" / "shardforge"
-DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
+DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("bench/*.md")])
 CODE = re.compile(r"`([^`\n]+)`")
 
 

@@ -1,0 +1,112 @@
+"""The one run from which docs/benchmarks.md has its figures. It takes about twenty minutes on two idle cores.
+
+    python -m bench.results [STEP...]
+
+The steps run in turn, and the run goes on after one has failed. It prints the machine, the commit, each step's output,
+and at the end each step's duration. The exit status is 1 if a step has failed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import platform
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping
+from pathlib import Path
+
+from bench.servers import postgres_folder
+
+ROOT = Path(__file__).parents[1]
+STEPS = {
+    "pgbench": "bench.versus_postgres --seconds 5 --clients 8",
+    "applications": "bench.applications wagtail synapse",
+    "applications-three": "bench.applications wagtail synapse --nodes 3",
+    "scale": "bench.scale --clusters 3:1,1x4:4,8:8 --loads read,update,transfer --length 0.2",
+    "tpch": "bench.tpch --scale 0.3",
+    "tpcc": "bench.tpcc --items 20000 --customers 600 --seconds 20 --servers postgres,shardforge",
+    "routines": "bench.routines --seconds 2",
+    "queues": "bench.queues --others 20000 --jobs 50",
+    "bulk": "bench.bulk --rounds 1",
+    "lost-node": (
+        "tests.e2e.harnesses.chaos --nodes 5 --rounds 10"
+        " --only 'kill the controller,pause the controller,cut any,kill any node,pause any'"
+    ),
+    "rest": "bench.rest --shards 300 --seconds 20",
+}
+"""The module of each step, with its arguments."""
+STEP_SECONDS_MAX = 600
+STOP_SECONDS_MAX = 60
+
+
+def _output(*command: str | Path) -> str:
+    try:
+        return subprocess.check_output(command, cwd=ROOT, text=True, timeout=STOP_SECONDS_MAX).strip()
+    except (OSError, subprocess.SubprocessError):
+        return "unknown"
+
+
+def machine() -> str:
+    """The processor, its cores, the memory and the system."""
+    cpuinfo = Path("/proc/cpuinfo")
+    models = re.findall(r"^model name\s*: (.*)", cpuinfo.read_text() if cpuinfo.exists() else "", re.MULTILINE)
+    gigabytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    processor = models[0] if models else platform.machine()
+    return f"{processor}, {os.cpu_count()} cores, {gigabytes:.0f} GB, {platform.platform()}"
+
+
+def run_step(arguments: str, seconds_max: float) -> str:
+    """Run one module, and return how it ended. One that takes too long is interrupted, so that it stops its servers."""
+    environment = os.environ | {"PYTHONUNBUFFERED": "1", "E2E_PROXIES": "1"}  # links are cut by proxies on loopback
+    with subprocess.Popen([sys.executable, "-m", *shlex.split(arguments)], cwd=ROOT, env=environment) as process:
+        try:
+            status = process.wait(seconds_max)
+        except subprocess.TimeoutExpired:
+            process.send_signal(signal.SIGINT)
+            try:
+                process.wait(STOP_SECONDS_MAX)
+            except subprocess.TimeoutExpired:
+                process.kill()
+            return "took too long"
+    return f"failed with status {status}" if status else "ok"
+
+
+def run(steps: Mapping[str, str], seconds_max: float = STEP_SECONDS_MAX) -> bool:
+    """Run the steps in turn, and print their durations. Returns whether all have succeeded."""
+    ended = []
+    for name, arguments in steps.items():
+        print(f"\n== {name}: python -m {arguments} (load average {os.getloadavg()[0]:.1f})", flush=True)
+        began = time.monotonic()
+        outcome = run_step(arguments, seconds_max)
+        ended.append((name, time.monotonic() - began, outcome))
+    print("\n== durations")
+    for name, seconds, outcome in ended:
+        print(f"{name:<20}{seconds:6.0f} s  {outcome}")
+    return all(outcome == "ok" for _, _, outcome in ended)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("steps", nargs="*", help=f"some of {', '.join(STEPS)}; all by default")
+    names = parser.parse_args().steps or list(STEPS)
+    if unknown := [name for name in names if name not in STEPS]:
+        parser.error(f"no such step: {', '.join(unknown)}")
+    postgres = postgres_folder()
+    if postgres is None:
+        parser.error("PostgreSQL's initdb is not on the PATH")
+    build = _output(sys.executable, "-m", "shardforge", "version")
+    if "compiled" not in build:
+        parser.error("the figures are those of the compiled build: run `make compiled`, and use .venv-compiled")
+    print(f"machine: {machine()}")
+    print(f"commit: {_output('git', 'describe', '--always', '--dirty')}")
+    print(f"builds: {build}; {_output(postgres / 'postgres', '--version')}", flush=True)
+    return 0 if run({name: STEPS[name] for name in names}) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
