@@ -16,6 +16,7 @@ equal values have equal keys (numeric 1.0 = 1.00, char(n) without trailing blank
 column encoding is a proper prefix of another of its type, hence no full key is one of another's.
 The bucket hash is FROZEN: data on disk is placed by it. It is canonical across the integer types and
 numeric. Source: PostgreSQL 15 comparison functions (array_cmp, interval_cmp, timetz_cmp, ...).
+PURE.
 """
 
 from __future__ import annotations

@@ -16,4 +16,6 @@ So every order of events can be tried in a test. `core` handles messages by role
 
 Invariant: nothing here waits, reads a clock, draws an unseeded number or touches a disk.
 Source: etcd-io/raft (its shape and its test scripts), Ongaro's thesis (the rules).
+
+PURE, and so is every module of the package.
 """

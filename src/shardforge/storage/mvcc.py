@@ -21,6 +21,7 @@ Requires: no user key is a proper prefix of another (see `keys`), and none is em
 end may be a key, a prefix, `prefix_end` of one, or key + b"\\0" (just after that key).
 Cost: the newest version is one seek, 4 us (memtable) to 6 us (SST) through RocksDB; a scan under 1 us a
 row. `NewestCache` makes the newest version of a hot key a dictionary look-up.
+PURE.
 """
 
 from __future__ import annotations

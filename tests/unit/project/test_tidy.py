@@ -128,37 +128,6 @@ DOORS = {
         "client/calls.py",
     },
 }
-PURE = (
-    "raft/",
-    "sql/bind/",
-    "sql/plan/",
-    "sql/functions/",
-    "sql/types/",
-    "encoding/keys.py",
-    "cluster/exclusion.py",
-    "cluster/founding.py",
-    "cluster/links.py",
-    "config/live.py",
-    "config/login_rules.py",
-    "server/failed_logins.py",
-    "shard/leader/key_spans.py",
-    "shard/leader/locks.py",
-    "shard/leader/deadlock.py",
-    "shard/descriptor.py",
-    "shard/command.py",
-    "storage/rows/rowcodec.py",
-    "storage/mvcc.py",
-    "server/pgwire/frontend.py",
-    "server/pgwire/backend.py",
-    "server/pgwire/routines.py",
-    "server/peer/codec.py",
-    "server/peer/frames.py",
-    "sql/session/copy/format.py",
-    "sql/session/copy/binary.py",
-    "sql/session/copy/fields.py",
-    "sql/session/copy/lines.py",
-    "sql/session/copy/options.py",
-)
 WAITING = {"asyncio", "time", "threading", "socket", "os", "logging"}
 
 NOT_RENUMBERED = {
@@ -275,7 +244,6 @@ def test_every_module_says_what_it_is() -> None:
 
 
 def test_the_lists_of_this_file_name_what_exists() -> None:
-    assert [name for name in PURE if not (SOURCE / name).exists()] == []
     doors = [(library, SOURCE / door) for library, doors in DOORS.items() for door in sorted(doors)]
     assert [(library, door) for library, door in doors if not door.exists() or library not in imports(door)] == []
 
@@ -287,9 +255,21 @@ def test_each_library_has_one_door() -> None:
                 assert name_of(file) in doors, f"{name_of(file)} imports {library}"
 
 
+def says_pure(file: Path) -> bool:
+    return re.search(r"\bPURE\b", ast.get_docstring(tree(file)) or "") is not None
+
+
 def test_pure_code_does_not_wait() -> None:
-    waiting = [name_of(file) for file in FILES if name_of(file).startswith(PURE) and imports(file) & WAITING]
-    assert not waiting
+    """A module is pure if its docstring says PURE, or that of a package above it."""
+    marked = {file.parent if file.name == "__init__.py" else file for file in FILES if says_pure(file)}
+    pure = [file for file in FILES if marked & {file, *file.parents}]
+    assert {SOURCE / "raft" / "rawnode.py", SOURCE / "versions.py"} <= set(pure), "both kinds of marker are read"
+    assert [name_of(file) for file in pure if imports(file) & WAITING] == []
+
+
+def test_a_module_that_says_pure_has_no_coroutine() -> None:
+    for file in filter(says_pure, FILES):
+        assert not any(isinstance(node, ast.AsyncFunctionDef) for node in ast.walk(tree(file))), name_of(file)
 
 
 def test_only_tasks_wait_with_a_timeout_of_asyncio() -> None:

@@ -3,6 +3,8 @@
 `bind_statement` takes a parse tree and a `BindEnvironment`, and returns a bound tree (`tree`) for the planner.
 The binder reads one catalog snapshot and the function registry. It executes nothing but the input functions of
 literals. It refuses unsupported constructs with 0A000, so every bound statement can be run.
+
+PURE, and so is every module of the package.
 """
 
 from __future__ import annotations

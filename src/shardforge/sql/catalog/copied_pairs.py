@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from shardforge.encoding.storedtypes import RECORD_OIDS, kind_of
 from shardforge.ids import Bounds
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
+from shardforge.sql.catalog.keyspace import IndexSpace, shard_key_skipper, storage_number
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.catalog.numbers import Numbers
 from shardforge.sql.types.record import changed_records
@@ -32,7 +32,6 @@ class _Index(NamedTuple):
 
 
 _MARKED_NULL: Final = 1
-_WIDTHS: Final = {"bool": 1, "uuid": 16, "interval": 12, "timetz": 12}
 _NUMERIC_CLASSES: Final = range(1, 7)
 
 
@@ -130,22 +129,13 @@ def _behind(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
     if key[at] == _MARKED_NULL:
         return _behind(key, at + 1, oids[1:])
     kind = kind_of(oids[0])
-    if kind in ("text", "bpchar", "bytea", "citext", "hstore"):
-        return _behind(key, _end_of_escaped(key, at + 1), oids[1:])
-    ends = [at + 1 + _WIDTHS.get(kind, 8)]
+    if kind not in ("numeric", "jsonb", ""):  # the types that a new shard key may have
+        end = shard_key_skipper(oids[0])(key, at)
+        return () if end < 0 else _behind(key, end, oids[1:])
+    ends = [at + 9]
     if kind == "numeric" and key[at + 1] in _NUMERIC_CLASSES:  # one that is no integer, or a very low one
         ends.insert(0, _end_of_numeric(key, at + 1))
     return [end for first in ends for end in _behind(key, first, oids[1:])]
-
-
-def _end_of_escaped(key: bytes, at: int) -> int:
-    while True:
-        at = key.find(b"\x00", at)
-        if at < 0:
-            return len(key)
-        if key[at + 1 : at + 2] == b"\x00":
-            return at + 2
-        at += 2
 
 
 def _end_of_numeric(key: bytes, at: int) -> int:

@@ -16,7 +16,7 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Callable, Iterable, Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -373,7 +373,7 @@ class IndexSpace:
 def owner_function(number: int, index: int, shard_oids: Sequence[int]) -> Callable[[bytes], bool]:
     """Whether a colocated key is of that index (its number) of that table (its number in keys)."""
     place = _pack_place(number, index)
-    steps = [_skipper(oid) for oid in shard_oids]
+    steps = [shard_key_skipper(oid) for oid in shard_oids]
 
     def owns(key: bytes) -> bool:
         at = 3
@@ -386,12 +386,15 @@ def owner_function(number: int, index: int, shard_oids: Sequence[int]) -> Callab
     return owns
 
 
-def _skipper(oid: int) -> Callable[[bytes, int], int]:
+@lru_cache(maxsize=1024)
+def shard_key_skipper(oid: int) -> Callable[[bytes, int], int]:
     """A function from (key, offset of a shard key column) to the offset behind it, -1 when it is none of that type."""
     kind = kind_of(oid)
     width = {"bool": 1, "uuid": 16, "interval": 12, "timetz": 12}.get(kind)
-    if width is None and kind in ("text", "bpchar", "bytea", "citext", "hstore"):
+    if width is None and kind in ("text", "bpchar", "bytea", "citext", "hstore", "tsvector"):
         return _skip_escaped
+    if kind == "xid8":
+        return _skip_unsigned
     if kind == "jsonb":
         raise unsupported("reading a whole table by a shard key of type jsonb")
     if kind == "numeric":
@@ -400,6 +403,13 @@ def _skipper(oid: int) -> Callable[[bytes, int], int]:
     if not kind:
         raise unsupported("reading a whole table by a shard key that is an array or a range")
     return lambda key, at: at + 1 + (width or 8) if key[at : at + 1] == b"\x02" else at + 1
+
+
+def _skip_unsigned(key: bytes, at: int) -> int:
+    """A number that does not fit a signed integer has eight more bytes, behind eight bytes of 255."""
+    if key[at : at + 1] != b"\x02":
+        return at + 1
+    return at + (17 if key.startswith(b"\xff" * 8, at + 1) else 9)
 
 
 def _skip_escaped(key: bytes, at: int) -> int:

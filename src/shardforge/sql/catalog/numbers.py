@@ -1,6 +1,6 @@
 """Gives restored or copied objects new oids, in descriptors and in stored text, since the old oids may be taken.
 
-PURE. `copied_pairs` does the same for keys and rows.
+Only `renumber` waits, for new oids. `copied_pairs` does the same for keys and rows.
 """
 
 from __future__ import annotations

@@ -6,4 +6,6 @@ module here, so a new module needs no entry in any list.
 
 Functions take and return Python values, with None for NULL. A strict function never gets None. A function reaches the
 clock, the settings, the session and the catalog through its `EvalContext`.
+
+PURE, and so is every module of the package.
 """

@@ -6,6 +6,8 @@ the prices of `costs`. `nodes` defines the result, and `explain` prints it. docs
 
 Invariants: no rule and no path changes a statement's answer. Planning works only on its statement and on a snapshot of
 the catalog.
+
+PURE, and so is every module of the package.
 """
 
 from shardforge.sql.plan.planner import SWITCHES, Plan, plan

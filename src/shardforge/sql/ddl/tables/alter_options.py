@@ -9,9 +9,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.encoding.storedtypes import element_of, is_composite, range_of, subtype_of
+from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import Index, Sequence, Sharding, Table
+from shardforge.sql.catalog.collations import is_nondeterministic
+from shardforge.sql.catalog.descriptors import Column, Index, Sequence, Sharding, Table
 from shardforge.sql.ddl.backfill.conversion import copied_columns
 from shardforge.sql.ddl.backfill.rewrite import rewrite
 from shardforge.sql.ddl.context import Ddl, Node
@@ -25,7 +26,17 @@ from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import is_valid
 
 _PLACING: Final = frozenset({"shard_key", "sharding"})
-_NUMERIC: Final = 1700
+
+
+def _check_shard_column(column: Column) -> None:
+    """Refuse a column by which rows could be placed, but not found again. Raises: 42704, 0A000."""
+    oid = column.type_oid
+    build.require_order(oid)
+    has_parts = element_of(oid) or subtype_of(oid) or range_of(oid) or is_composite(oid)
+    if has_parts or kind_of(oid) in ("numeric", "jsonb"):  # a scan could not tell where the value ends in a key
+        raise unsupported(f"a shard_key of type {format_type(oid)}", hint="Use an integer, a uuid or a text.")
+    if is_nondeterministic(column.collation):  # rows are placed by their bytes, so equal texts would lie apart
+        raise unsupported("a shard_key with a nondeterministic collation", hint="Use the type citext.")
 
 
 def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
@@ -35,11 +46,7 @@ def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
     refuse_virtual(table, set(sharding.shard_key), "shard keys")
     for column in table.columns:
         if column.id in sharding.shard_key:
-            build.require_order(column.type_oid)
-            oid = column.type_oid
-            has_parts = element_of(oid) or subtype_of(oid) or range_of(oid) or is_composite(oid)
-            if oid == _NUMERIC or has_parts:  # a key does not tell their end
-                raise unsupported(f"a shard_key of type {format_type(oid)}")
+            _check_shard_column(column)
     check_shard_key(table, sharding)
     return sharding
 
