@@ -77,8 +77,8 @@ def test_the_reference_gives_the_defaults(tmp_path: Path) -> None:
 
 
 def test_the_reference_lists_the_keys_of_alter_system() -> None:
-    row = next(line for line in read("docs", "configuration.md").splitlines() if "or the file and SIGHUP" in line)
-    listed = {name.rpartition(".")[2] for name in CODE.findall(row.split("|")[1])}
+    rows = [line for line in read("docs", "configuration.md").splitlines() if "or the file and SIGHUP" in line]
+    listed = {name.rpartition(".")[2] for row in rows for name in CODE.findall(row.split("|")[1])}
     keys = [key for section in fields(Config) for key in fields(getattr(Config(), section.name))]
     assert listed == {key.name for key in keys if key.metadata["changes"] == SYSTEM}
 
@@ -251,6 +251,12 @@ def test_a_link_has_a_word_of_its_section(document: Path) -> None:
         if not stems(label) & (stems(f"{page.stem} {section_of(page, anchor)}") | POINTERS):
             strays.append(f"[{label}]({target}#{anchor})")
     assert not strays
+
+
+def test_the_example_of_the_readme_prints_what_it_says(capsys: pytest.CaptureFixture[str]) -> None:
+    [example] = re.findall(r"^```python\n(.*?)^```", read("README.md"), re.DOTALL | re.MULTILINE)
+    exec(compile(example, "README.md", "exec"), {})
+    assert capsys.readouterr().out.splitlines()[-1] == example.rstrip().rpartition("# ")[2] == "[('tea',)]"
 
 
 def test_the_readme_leads_to_every_page() -> None:

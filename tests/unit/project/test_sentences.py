@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,8 @@ import pytest
 from docs.site import sentences
 from tests.paths import ROOT
 
+CHARACTERS_MAX = 320
+"""Of a line, without the targets of its links."""
 BEING_REWRITTEN = {"upgrading.md", "upgrades.md", "SECURITY.md", "releasing.md"}
 PAGES = [page for page in sentences.pages() if page.name not in BEING_REWRITTEN]
 
@@ -17,6 +20,12 @@ PAGES = [page for page in sentences.pages() if page.name not in BEING_REWRITTEN]
 def test_a_page_has_one_sentence_a_line(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     assert text == sentences.formatted(text), "run `python -m docs.site.sentences`"
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
+def test_no_sentence_or_row_is_too_long_to_review(page: Path) -> None:
+    lines = re.sub(r"\]\([^)]*\)", "]", page.read_text(encoding="utf-8")).splitlines()
+    assert [line for line in lines if len(line) > CHARACTERS_MAX] == [], "divide it, or move a part below the table"
 
 
 @pytest.mark.parametrize(
