@@ -1,4 +1,4 @@
-"""Data that earlier releases wrote (`format_1` to `format_3`): how it is recorded, and how tests open and question it.
+"""Data that earlier releases wrote (`format_1` to `format_4`): how it is recorded, and how tests open and question it.
 
 Each folder has the statements that made the data (`made.sql`), the data as archives, and the release's answers
 (`answers.json`) to `questions.sql`.
@@ -10,12 +10,14 @@ import json
 import subprocess
 import sys
 import tarfile
+import time
 from dataclasses import replace
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.sql.session.session import Session
 from tests.e2e.servers import ServerProcess
@@ -27,6 +29,20 @@ Answer = list[list[str | None]]
 FORMAT_1 = Path(__file__).parent / "format_1"
 FORMAT_2 = Path(__file__).parent / "format_2"
 FORMAT_3 = Path(__file__).parent / "format_3"
+FORMAT_4 = Path(__file__).parent / "format_4"
+
+
+class ClockOfThatDay:
+    """Goes on from the moment at which a release was killed, because slots and commit keys are given up after a day."""
+
+    def __init__(self, release: Path) -> None:
+        real = SystemClock()
+        self.monotonic_ns, self.busy_ns, self.sleep = real.monotonic_ns, real.busy_ns, real.sleep
+        self._behind_us = real.wall_us() - int((release / "killed_at_us").read_text(encoding="ascii"))
+
+    def wall_us(self) -> int:
+        """Microseconds since 1970."""
+        return time.time_ns() // 1000 - self._behind_us
 
 
 def statements_of(file: Path) -> list[str]:
@@ -45,9 +61,9 @@ def source_of(commit: str, folder: Path) -> Path:
     return folder / "src"
 
 
-def run_file(server: ServerProcess, file: Path) -> None:
+def run_file(server: ServerProcess, file: Path, database: str = "shardforge") -> None:
     """Run the statements of a file in one session."""
-    with server.connect() as connection:
+    with psycopg.connect(server.dsn, dbname=database, autocommit=True) as connection:
         for statement in statements_of(file):
             connection.execute(statement.encode())
 

@@ -1,14 +1,13 @@
 """A data directory that release 0.3.0 left when it was killed opens whole, and its backup is restored whole."""
 
 import asyncio
-import time
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import psycopg
 import pytest
 
-from shardforge.adapters.clock import SystemClock
 from shardforge.backup import recovery
 from shardforge.backup.archive import Archive
 from shardforge.backup.local import LocalCluster
@@ -16,23 +15,9 @@ from shardforge.backup.place import StoredPlace
 from shardforge.node import Node
 from shardforge.versions import NEWEST
 from tests.e2e.replication.slots import SlotReader
-from tests.golden.releases import FORMAT_2, FORMAT_3, check_answers, unpack, unpacked
+from tests.golden.releases import FORMAT_2, FORMAT_3, ClockOfThatDay, check_answers, unpack, unpacked
 from tests.inprocess import run, running_node, session_of
 from tests.three_nodes import until
-
-KILLED_AT_US = int((FORMAT_3 / "killed_at_us").read_text(encoding="ascii"))
-
-
-class ClockOfThatDay:
-    """Goes on from the moment of the kill, because slots and commit keys are given up after a day."""
-
-    def __init__(self) -> None:
-        real = SystemClock()
-        self.monotonic_ns, self.busy_ns, self.sleep = real.monotonic_ns, real.busy_ns, real.sleep
-        self._behind_us = real.wall_us() - KILLED_AT_US
-
-    def wall_us(self) -> int:
-        return time.time_ns() // 1000 - self._behind_us
 
 
 def check_what_backups_leave_out(node: Node) -> None:
@@ -58,7 +43,7 @@ def check_what_backups_leave_out(node: Node) -> None:
 async def test_every_object_of_the_data_directory_works_before_and_after_the_raise(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shardforge.node.node.SystemClock", ClockOfThatDay)
+    monkeypatch.setattr("shardforge.node.node.SystemClock", partial(ClockOfThatDay, FORMAT_3))
     config, file = unpacked(FORMAT_3, tmp_path), tmp_path / "data" / "cluster" / "node.toml"
     as_left = file.read_bytes()
     async with running_node(replace(config, cluster=replace(config.cluster, hold_version=True))) as node:

@@ -1,0 +1,41 @@
+-- What the release was told, beside the statements of formats 2 and 3. Each semicolon at the end of a line ends a statement.
+CREATE SCHEMA four;
+SET search_path = four, public;
+CREATE TABLE part (id int PRIMARY KEY, price int, doubled int GENERATED ALWAYS AS (2 * price) VIRTUAL, note text,
+  CONSTRAINT cheap CHECK (price < 5) NOT ENFORCED) WITH (sharding = 'hash');
+INSERT INTO part (id, price) SELECT g, g FROM generate_series(1, 8) g;
+ALTER TABLE part ADD CONSTRAINT noted NOT NULL note NOT VALID;
+CREATE TABLE line (part int CONSTRAINT loose REFERENCES part NOT ENFORCED, id uuid DEFAULT uuidv7());
+INSERT INTO line (part) VALUES (99);
+CREATE TABLE booking (room int, EXCLUDE (room WITH =)) PARTITION BY LIST (room);
+CREATE TABLE booking_rest PARTITION OF booking DEFAULT;
+INSERT INTO booking VALUES (1);
+CREATE COLLATION swedish (provider = icu, locale = 'sv');
+CREATE COLLATION english (locale = 'en_US.UTF8');
+CREATE COLLATION points (provider = builtin, locale = 'C');
+CREATE TABLE word (w text COLLATE "en_US" PRIMARY KEY, s text COLLATE swedish, u text COLLATE unicode,
+  low bool GENERATED ALWAYS AS (s < 'z') STORED) PARTITION BY RANGE (w);
+CREATE TABLE word_low PARTITION OF word FOR VALUES FROM (MINVALUE) TO ('m');
+CREATE TABLE word_high PARTITION OF word DEFAULT;
+CREATE INDEX word_swedish ON word (s);
+INSERT INTO word SELECT w, w, w FROM unnest('{a,B,ä,Z,a b,ab,ö}'::text[]) w;
+CREATE TABLE half (id int PRIMARY KEY, at halfvec(2), bits bit(4));
+INSERT INTO half SELECT g, ARRAY[g, 0.5]::halfvec, g::bit(4) FROM generate_series(1, 12) g;
+CREATE INDEX half_near ON half USING hnsw (at halfvec_l2_ops);
+CREATE INDEX half_bits ON half USING hnsw (bits bit_hamming_ops);
+CREATE DOMAIN document AS text CHECK (value IS JSON);
+CREATE TABLE lease (term interval PRIMARY KEY, terms document);
+CREATE INDEX lease_kind ON lease (JSON_VALUE(terms::jsonb, '$.kind'));
+INSERT INTO lease VALUES ('infinity', '{"kind": "ever"}'), ('1 day', '{"kind": "short"}'), ('-infinity', '{}');
+CREATE ROLE janitor;
+CREATE ROLE crew;
+GRANT crew TO janitor WITH INHERIT TRUE, SET FALSE;
+CREATE ROLE sweeper;
+GRANT MAINTAIN ON part TO sweeper;
+GRANT pg_maintain TO crew;
+CREATE DATABASE english LOCALE 'en_US.UTF-8' TEMPLATE template0;
+ALTER DATABASE english SET shardforge.postgresql_version = 18;
+CREATE TABLE counter (id int PRIMARY KEY, n int) WITH (sharding = 'hash');
+INSERT INTO counter SELECT g, 0 FROM generate_series(1, 6) g;
+CREATE TABLE bulky (id int PRIMARY KEY, body text) WITH (sharding = 'hash');
+INSERT INTO bulky SELECT g, 'kept' FROM generate_series(1, 600) g;

@@ -1,0 +1,26 @@
+-- Each is asked of the release that wrote the data, and of every later version. What they change is rolled back.
+BEGIN;
+SET LOCAL search_path = four, public;
+INSERT INTO part (id, price, note) VALUES (9, 50, 'dear') RETURNING doubled;
+SELECT id, doubled, note FROM part WHERE id IN (1, 8) ORDER BY id;
+SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE conname IN ('cheap', 'loose', 'booking_room_excl') ORDER BY 1;
+INSERT INTO line (part) VALUES (98);
+SELECT part, uuid_extract_version(id) FROM line ORDER BY part;
+INSERT INTO booking_rest VALUES (1), (2) ON CONFLICT DO NOTHING RETURNING room;
+SELECT tableoid::regclass, w, low FROM word ORDER BY w;
+SELECT s FROM word WHERE s > 'b' ORDER BY s;
+SELECT string_agg(u, ',' ORDER BY u), string_agg(u, ',' ORDER BY u COLLATE english), string_agg(u, ',' ORDER BY u COLLATE points) FROM word;
+INSERT INTO word VALUES ('ä', '', ''), ('N', '', '') ON CONFLICT DO NOTHING RETURNING tableoid::regclass, w;
+SELECT id, at FROM half ORDER BY at <-> '[5.2,0]' LIMIT 2;
+SELECT id FROM half ORDER BY bits <~> '0111' LIMIT 1;
+SELECT indexdef FROM pg_indexes WHERE schemaname = 'four' AND tablename IN ('half', 'lease') ORDER BY indexname;
+SELECT extversion FROM pg_extension WHERE extname = 'vector';
+SELECT term, isfinite(term) FROM lease ORDER BY term;
+SELECT term FROM lease WHERE JSON_VALUE(terms::jsonb, '$.kind') = 'ever';
+SELECT pg_has_role('janitor', 'crew', 'USAGE'), pg_has_role('janitor', 'crew', 'SET'), has_table_privilege('crew', 'line', 'MAINTAIN');
+SELECT has_table_privilege('sweeper', 'part', 'MAINTAIN'), has_table_privilege('sweeper', 'line', 'MAINTAIN');
+SELECT datcollate FROM pg_database WHERE datname = 'english';
+SELECT * FROM counter ORDER BY id;
+SELECT left(body, 9), count(*), max(id) FROM bulky GROUP BY 1 ORDER BY 1;
+UPDATE bulky SET body = '' WHERE id % 100 = 0 RETURNING 0;
+ROLLBACK;
