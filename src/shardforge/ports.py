@@ -109,7 +109,7 @@ class Network(Protocol):
         ...
 
     def send_back(self, node: NodeId, frame: bytes) -> None:
-        """As `send`, for a frame that only answers the node's frames. It keeps no order, and 0.3.0 cannot take it."""
+        """As `send`, for a frame that only answers the node's frames. It keeps no order."""
         ...
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> Future[bytes]:

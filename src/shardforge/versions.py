@@ -1,6 +1,6 @@
 """The cluster's version, which says what nodes may send and store (docs/design/upgrades.md). PURE.
 
-    if host.gate.allows(ClusterVersion.V0_4):
+    if host.gate.allows(ClusterVersion.V0_5):
         ...  # the new message, command or stored form
 
 Only who sends or writes asks the gate. Who reads takes both forms, because it may learn of a raise late.
@@ -19,10 +19,8 @@ class ClusterVersion(IntEnum):
     Its number is also that of the protocol between nodes, and of the data directory's format.
     """
 
-    V0_3 = 3
     V0_4 = 4
-    """The controller sends the address book only to nodes that lack it. Nodes probe their links.
-    Definitions may use what `sql.catalog.sharing.new_features` names."""
+    V0_5 = 5
 
     @property
     def label(self) -> str:
@@ -31,17 +29,21 @@ class ClusterVersion(IntEnum):
 
 
 OLDEST: Final = min(ClusterVersion)
-"""The version of a cluster that has stored none."""
+"""The version of the previous release. Nodes of this release work in no cluster that has an older one."""
 NEWEST: Final = max(ClusterVersion)
 
 Age: TypeAlias = tuple[int, int]
 """The place of an address book among those of all controllers. The larger, the newer."""
 
 
+def knows(release: str, version: ClusterVersion) -> bool:
+    """Whether a node of that release can work in a cluster of that version."""
+    return _numbers(version.label) <= _numbers(release)
+
+
 def newest_known_to(release: str) -> ClusterVersion:
-    """The newest of these versions in which a node of that release can work."""
-    known = [version for version in ClusterVersion if _numbers(version.label) <= _numbers(release)]
-    return max(known, default=OLDEST)
+    """The newest of these versions in which a member of that release can work."""
+    return max((version for version in ClusterVersion if knows(release, version)), default=OLDEST)
 
 
 def _numbers(release: str) -> tuple[int, ...]:

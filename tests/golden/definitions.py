@@ -1,6 +1,6 @@
-"""Statements that release 0.3.0 knows, and definitions that it would misread."""
+"""Definitions of many kinds, which this release and the previous one have to store alike."""
 
-OLD = """
+DEFINITIONS = """
 CREATE ROLE member
 CREATE ROLE team
 GRANT team TO member WITH ADMIN OPTION GRANTED BY shardforge
@@ -45,42 +45,42 @@ ALTER TABLE namesakes ADD "IS JSON" text CHECK ("IS JSON" <> 'JSON_VALUE(' AND s
 CREATE VIEW sorted AS SELECT s FROM words ORDER BY s
 """.strip().splitlines()
 
-NEW = {
-    "ALTER TABLE t ADD twice int GENERATED ALWAYS AS (2 * n) VIRTUAL": "a virtual generated column",
-    "ALTER TABLE t ADD CONSTRAINT filled NOT NULL j NOT VALID": "a NOT NULL constraint",
-    "ALTER TABLE t ADD CHECK (n < 0) NOT ENFORCED": "NOT ENFORCED",
-    "CREATE TABLE u (n int REFERENCES t NOT ENFORCED)": "NOT ENFORCED",
-    "CREATE TABLE u (n int, EXCLUDE (n WITH =)) PARTITION BY LIST (n)": "EXCLUDE",
-    'CREATE TABLE u (w text COLLATE "en_US") PARTITION BY RANGE (w)': "range partitions",
-    "CREATE TABLE u (w text COLLATE swedish, low bool GENERATED ALWAYS AS (w < 'm') STORED)": "order of a language",
-    "CREATE INDEX ON t (n) WHERE s < 'm' COLLATE swedish": "order of a language",
-    "CREATE TABLE u (w text COLLATE unicode)": "COLLATE unicode",
-    "CREATE INDEX ON t (s COLLATE pg_c_utf8)": "COLLATE pg_c_utf8",
-    "ALTER TABLE t ADD CHECK (s < 'x' COLLATE unicode)": "COLLATE unicode",
-    "CREATE COLLATION u (provider = builtin, locale = 'C')": "builtin",
-    "CREATE COLLATION u (locale = 'en_US.UTF8')": "en_US.UTF8",
-    "CREATE TABLE u AS SELECT ARRAY[v::halfvec] FROM t": "halfvec",
-    "ALTER TABLE t ADD h halfvec; ALTER TABLE t DROP h": "halfvec",
-    "CREATE VIEW u AS SELECT v::halfvec FROM t": "halfvec",
-    "CREATE DOMAIN u AS halfvec": "halfvec",
-    "CREATE TYPE u AS (h halfvec)": "halfvec",
-    "CREATE INDEX ON t ((v::halfvec))": "halfvec",
-    "ALTER TABLE t ADD CHECK (v::halfvec IS NOT NULL)": "pgvector",
-    "CREATE FUNCTION u(halfvec) RETURNS int LANGUAGE sql RETURN 1": "pgvector",
-    "CREATE INDEX ON t USING hnsw (b bit_hamming_ops)": "bit_hamming_ops",
-    "CREATE INDEX ON t (l2_normalize(v))": "l2_normalize",
-    "ALTER EXTENSION vector UPDATE TO '0.8.1'": "version 0.8.1",
-    "CREATE TABLE u (id uuid DEFAULT uuidv7())": "uuidv7",
-    "CREATE OPERATOR !! (rightarg = float8, function = erf)": "erf",
-    "CREATE DOMAIN u AS text CHECK (value IS NOT JSON)": "IS JSON",
-    "CREATE INDEX ON t (JSON_VALUE(j, '$.a'))": "JSON_VALUE",
-    "CREATE TABLE u (at timestamp DEFAULT (now() AT LOCAL))": "AT LOCAL",
-    "CREATE TABLE u (who text DEFAULT SYSTEM_USER)": "SYSTEM_USER",
-    "GRANT team TO member WITH SET FALSE": "INHERIT or SET",
-    "GRANT MAINTAIN ON t TO member": "MAINTAIN",
-    "ALTER DEFAULT PRIVILEGES GRANT MAINTAIN ON TABLES TO member": "MAINTAIN",
-    "GRANT pg_maintain TO member": "pg_maintain",
-    "GRANT SELECT (n) ON t TO pg_create_subscription": "pg_create_subscription",
-    "ALTER DATABASE plain SET shardforge.postgresql_version = 18": "shardforge.postgresql_version",
-}
-"""Each follows `OLD` alone, and has some words of its refusal."""
+VARIANTS = [
+    "ALTER TABLE t ADD twice int GENERATED ALWAYS AS (2 * n) VIRTUAL",
+    "ALTER TABLE t ADD CONSTRAINT filled NOT NULL j NOT VALID",
+    "ALTER TABLE t ADD CHECK (n < 0) NOT ENFORCED",
+    "CREATE TABLE u (n int REFERENCES t NOT ENFORCED)",
+    "CREATE TABLE u (n int, EXCLUDE (n WITH =)) PARTITION BY LIST (n)",
+    'CREATE TABLE u (w text COLLATE "en_US") PARTITION BY RANGE (w)',
+    "CREATE TABLE u (w text COLLATE swedish, low bool GENERATED ALWAYS AS (w < 'm') STORED)",
+    "CREATE INDEX ON t (n) WHERE s < 'm' COLLATE swedish",
+    "CREATE TABLE u (w text COLLATE unicode)",
+    "CREATE INDEX ON t (s COLLATE pg_c_utf8)",
+    "ALTER TABLE t ADD CHECK (s < 'x' COLLATE unicode)",
+    "CREATE COLLATION u (provider = builtin, locale = 'C')",
+    "CREATE COLLATION u (locale = 'en_US.UTF8')",
+    "CREATE TABLE u AS SELECT ARRAY[v::halfvec] FROM t",
+    "ALTER TABLE t ADD h halfvec; ALTER TABLE t DROP h",
+    "CREATE VIEW u AS SELECT v::halfvec FROM t",
+    "CREATE DOMAIN u AS halfvec",
+    "CREATE TYPE u AS (h halfvec)",
+    "CREATE INDEX ON t ((v::halfvec))",
+    "ALTER TABLE t ADD CHECK (v::halfvec IS NOT NULL)",
+    "CREATE FUNCTION u(halfvec) RETURNS int LANGUAGE sql RETURN 1",
+    "CREATE INDEX ON t USING hnsw (b bit_hamming_ops)",
+    "CREATE INDEX ON t (l2_normalize(v))",
+    "ALTER EXTENSION vector UPDATE TO '0.8.1'",
+    "CREATE TABLE u (id uuid DEFAULT uuidv7())",
+    "CREATE OPERATOR !! (rightarg = float8, function = erf)",
+    "CREATE DOMAIN u AS text CHECK (value IS NOT JSON)",
+    "CREATE INDEX ON t (JSON_VALUE(j, '$.a'))",
+    "CREATE TABLE u (at timestamp DEFAULT (now() AT LOCAL))",
+    "CREATE TABLE u (who text DEFAULT SYSTEM_USER)",
+    "GRANT team TO member WITH SET FALSE",
+    "GRANT MAINTAIN ON t TO member",
+    "ALTER DEFAULT PRIVILEGES GRANT MAINTAIN ON TABLES TO member",
+    "GRANT pg_maintain TO member",
+    "GRANT SELECT (n) ON t TO pg_create_subscription",
+    "ALTER DATABASE plain SET shardforge.postgresql_version = 18",
+]
+"""Each follows `DEFINITIONS` alone."""

@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import json
 import re
 from pathlib import Path
@@ -119,6 +119,15 @@ def fits(old: Any, new: Any) -> bool:
     return kept and room and old["tag"] == new["tag"] and set(new["required"]) <= set(old["required"])
 
 
+def _retired() -> set[str]:
+    """The methods of `shard/previous.py`. A release stops calling them when the cluster has its own version."""
+    module = "shardforge.shard.previous"
+    values = vars(importlib.import_module(module)).values() if importlib.util.find_spec(module) else ()
+    return {f"method {value.name}" for value in values if isinstance(value, Method)}
+
+
 if __name__ == "__main__":
-    lines = [f"{json.dumps(name)}:{json.dumps(shape, separators=(',', ':'))}" for name, shape in forms().items()]
+    retired = _retired()
+    kept = [(name, shape) for name, shape in forms().items() if name not in retired]
+    lines = [f"{json.dumps(name)}:{json.dumps(shape, separators=(',', ':'))}" for name, shape in kept]
     RECORDED.write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")

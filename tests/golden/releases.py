@@ -26,6 +26,8 @@ from tests.paths import ROOT
 
 Answer = list[list[str | None]]
 
+PREVIOUS_RELEASE = "dd9bd8c6"
+"""The commit of release 0.4.0, whose clusters are upgraded one node at a time."""
 FORMAT_1 = Path(__file__).parent / "format_1"
 FORMAT_2 = Path(__file__).parent / "format_2"
 FORMAT_3 = Path(__file__).parent / "format_3"

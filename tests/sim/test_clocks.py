@@ -304,7 +304,7 @@ def test_timestamps_that_have_run_ahead_expire_nothing_early_or_late(how: Any, n
 TIMESTAMPS_ARE_TIMES = (Timeline.timestamp_at, "end = INFINITY", "return time_us")
 AGES_ARE_DIFFERENCES = (Timeline._uptime, "place = self._place(timestamp)", "return timestamp")
 HORIZON_BY_DIFFERENCE = (Oracle.ago, "return self.timeline", "return max(0, self.last - age_us)\n        self.timeline")
-NO_COMPARISON = (timekeeper.Timekeeper._compare, "self._host.gate.allows(READ_CLOCK.since)", "False")
+NO_COMPARISON = (timekeeper.Timekeeper._compare, "jurors = {here,", "voters, others = [here], []; jurors = {here,")
 JUMP_UNNOTICED = (ClusterTime.now_us, "-JUMP_US <= wall_us - steady_us <= JUMP_US", "True")
 SKIP_UNRECORDED = (TimestampOracle.reach, "wanted > self.position(time_us)", "False")
 

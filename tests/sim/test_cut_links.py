@@ -210,8 +210,8 @@ def cut_of(name: str) -> Callable[[], None]:
     return lambda: play_cut(CUTS[name][0], **CUTS[name][1])
 
 
-UNNOTICED = (LinkWatch._others, "not self._host.gate.allows(PROBE.since)", "True")
-"""Nobody probes, as in release 0.3.0."""
+UNNOTICED = (LinkWatch._others, "node != self._host.node", "False")
+"""Nobody probes."""
 MUTANTS = {
     "no probes, and a leader without timestamps": (UNNOTICED, cut_of("a leader and the controller"), "no progress"),
     "no probes, and two nodes apart": (UNNOTICED, cut_of("two other nodes"), "no progress"),

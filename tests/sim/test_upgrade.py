@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from copy import deepcopy
 from unittest.mock import patch
 
 import pytest
 
-from shardforge.node.agent import REPORT, NodeAgent
+from shardforge.node.agent import REPORT
 from shardforge.node.controller.version import VersionRaiser
-from shardforge.node.reports import AddressBook, Poll
-from shardforge.rpc.calls import unpack
-from shardforge.shard.previous import REPORT_WITH_BOOK
+from shardforge.node.reports import Poll
+from shardforge.rpc.calls import NOTHING, unpack
+from shardforge.rpc.processes import ProcessCalls
+from shardforge.rpc.questions import Question
 from shardforge.sim import upgrade
 from shardforge.sim.network import Parcel
 from shardforge.sim.run import simulate
 from shardforge.sim.upgrade import Upgrade, install
-from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.session.instance import Instance
 from shardforge.versions import NEWEST, OLDEST, VersionState
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
@@ -27,7 +29,7 @@ ROUNDS_SECONDS = 2.0
 SLOW = [pytest.param(seed, name, marks=pytest.mark.slow) for seed, name in enumerate(("ddl", "slot", "append"), 2)]
 
 
-def play_upgrade(scene: Callable[[Cluster], Awaitable[None]]) -> list[str]:
+def play_upgrade(scene: Callable[[Cluster], Awaitable[object]]) -> list[str]:
     """Play a scene whose nodes begin with the previous release; what was used too early."""
     found: list[str] = []
 
@@ -52,14 +54,18 @@ def all_at(cluster: Cluster, version: int) -> bool:
 
 
 def proposes(parcel: Parcel) -> bool:
-    return unpack(parcel.body, AddressBook).proposed_version > 0
+    return (book := unpack(parcel.body, Poll).book) is not None and book.proposed_version > 0
+
+
+def tells_of_the_raise(parcel: Parcel) -> bool:
+    return (book := unpack(parcel.body, Poll).book) is not None and book.cluster_version == NEWEST
 
 
 async def going_back_amid_the_raise(cluster: Cluster) -> None:
     """Node 3 goes back when the proposal is on its way to it, and the others have pinned their disks."""
     await upgrade_nodes(cluster, 1, 2)
     await cluster.lead(0, 1)
-    proposal = cluster.hold(REPORT_WITH_BOOK, to=3, count=None, when=proposes)
+    proposal = cluster.hold(REPORT, to=3, count=None, when=proposes)
     await install(cluster[3], old=False)
     await until(lambda: cluster[1].version.pinned == cluster[2].version.pinned == NEWEST)
     assert not await install(cluster[2], old=True)
@@ -88,9 +94,35 @@ def test_a_raise_without_all_pins_is_noticed() -> None:
         )
 
 
+async def one(_instance: Instance, _nothing: None) -> int:
+    return 1
+
+
+NOVEL = Question("novel", NOTHING, int, one, NEWEST)
+"""Stands for any message that the newest version brings."""
+
+
+async def ask_novel(cluster: Cluster) -> list[int]:
+    for node in cluster.nodes:
+        NOVEL.serve(node.instance, node.store.membership)
+    await cluster[1].store.membership.refresh()
+    return await cluster[1].begin(NOVEL.ask_all(cluster[1].instance, None))
+
+
+def test_a_new_message_waits_for_the_raise() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await upgrade_nodes(cluster, 1, 2)
+        assert await ask_novel(cluster) == [1]
+        await upgrade_nodes(cluster, 3)
+        await until(lambda: all_at(cluster, NEWEST))
+        assert await ask_novel(cluster) == [1, 1, 1]
+
+    assert not play_upgrade(scene)
+
+
 def test_a_message_that_passes_the_gate_by_is_noticed() -> None:
-    with mutated(NodeAgent.report_from, "not self.gate.allows(REPORT.since)", "False"):
-        assert play_upgrade(lambda _: asyncio.sleep(1)) == ["method poll is used too early"]
+    with mutated(ProcessCalls.gather, "self._gate.allows(method.since)", "True"):
+        assert play_upgrade(ask_novel) == ["method session.novel is used too early"]
 
 
 def test_calls_answers_and_commands_that_the_previous_release_lacks_are_noticed() -> None:
@@ -98,33 +130,24 @@ def test_calls_answers_and_commands_that_the_previous_release_lacks_are_noticed(
         await cluster.restart(3)
 
     lacking = {"call 32", "answer 130", "command 23"}  # a process joins the roster
-    with patch.object(upgrade, "_previous_forms", return_value=upgrade._previous_forms() - lacking):
+    known = {name: shape for name, shape in upgrade._previous_forms().items() if name not in lacking}
+    with patch.object(upgrade, "_previous_forms", return_value=known):
         assert set(play_upgrade(scene)) == {f"{form} is used too early" for form in lacking}
 
 
-VIRTUAL = "CREATE TABLE doubled (a int, b int GENERATED ALWAYS AS (2 * a) VIRTUAL CHECK (b < 10))"
-
-
-def test_a_new_kind_of_definition_waits_for_the_raise() -> None:
+@pytest.mark.parametrize(
+    ("column", "noticed"),
+    [("b int", []), ("b int GENERATED ALWAYS AS (2 * a) VIRTUAL", ["the field Column.virtual is used too early"])],
+)
+def test_a_definition_that_passes_the_gate_by_is_noticed(column: str, noticed: list[str]) -> None:
     async def scene(cluster: Cluster) -> None:
-        await upgrade_nodes(cluster, 1, 2)
-        early = await cluster.session(1)
-        assert await early.outcome(VIRTUAL) == "55000"
-        await early.run("CREATE TABLE plain (a int CONSTRAINT given NOT NULL)")
-        await upgrade_nodes(cluster, 3)
-        await until(lambda: all_at(cluster, NEWEST))
-        await early.run(VIRTUAL)
-        assert await (await cluster.session(3)).outcome("INSERT INTO doubled VALUES (5)") == "23514"
+        await (await cluster.session(1)).run(f"CREATE TABLE doubled (a int, {column})")
 
-    assert not play_upgrade(scene)
-
-
-def test_a_definition_that_passes_the_gate_by_is_noticed() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await (await cluster.session(1)).run(VIRTUAL)
-
-    with mutated(Ddl.apply, "require_version(self.gate, new)", "pass"):
-        assert play_upgrade(scene) == ["the definition of doubled is used too early"]
+    known = deepcopy(upgrade._previous_forms())
+    _, columns = known["stored Table"]["fields"]["columns"]
+    del columns["fields"]["virtual"]  # as if virtual columns were new
+    with patch.object(upgrade, "_previous_forms", return_value=known):
+        assert play_upgrade(scene) == noticed
 
 
 def test_the_setting_and_a_silent_member_hold_the_version_back() -> None:
@@ -148,7 +171,7 @@ def test_the_next_controller_finds_a_version_that_nobody_was_told() -> None:
     async def scene(cluster: Cluster) -> None:
         await upgrade_nodes(cluster, 1, 2)
         await cluster.lead(0, 1)
-        cluster.hold(REPORT, sender=1, count=None)
+        cluster.hold(REPORT, sender=1, count=None, when=tells_of_the_raise)
         await install(cluster[3], old=False)
         await until(lambda: cluster[1].version.version == NEWEST)
         assert cluster[2].version.version == cluster[3].version.version == OLDEST

@@ -1,5 +1,5 @@
 # No image is published. Build one from deploy/Dockerfile, and push it to your registry.
-image: shardforge:0.4.0
+image: shardforge:0.5.0
 
 # To shrink the cluster, first run `shardforge cluster leave` for the pods with the highest numbers.
 replicas: 3

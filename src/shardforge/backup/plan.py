@@ -38,7 +38,6 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration
 from shardforge.sql.catalog.numbers import Numbers, lasting, renumber
 from shardforge.sql.catalog.object_names import dictionaries_of
-from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.typenames import types_below, types_of
@@ -139,7 +138,6 @@ class Planner:
         rows, tables, positions = [], [], {}
         for database, found in self._made:
             new = numbers.descriptor(found)
-            require_version(self._catalog.coordinator.client.host.gate, new)
             rows.append(codec.encode_row(numbers.of(database), new))
             if isinstance(found, Table) and isinstance(new, Table):
                 tables.append((found, new))

@@ -25,7 +25,6 @@ from shardforge.cli import cluster_tables as tables
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, config_before_command, with_remote, with_tls
 from shardforge.errors import DatabaseError, StorageError
-from shardforge.shard.previous import completed_status
 
 app = typer.Typer(
     help="Look at a cluster, and take nodes out of it.",
@@ -49,7 +48,8 @@ EXIT_BY_HEALTH = {"healthy": 0, "degraded": 1, "unavailable": 3}
 
 def ask_status(remote: Remote | str) -> dict[str, Any]:
     """The status document of a node's cluster. Raises DatabaseError."""
-    return completed_status(json.loads((Remote(remote) if isinstance(remote, str) else remote).ask("status")))
+    status: dict[str, Any] = json.loads((Remote(remote) if isinstance(remote, str) else remote).ask("status"))
+    return status
 
 
 def _show(

@@ -18,7 +18,7 @@ from shardforge.cluster.liveness import Sight
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import ConsensusError, QueryError, StorageError
 from shardforge.ids import NodeId
-from shardforge.versions import OLDEST, ClusterVersion, newest_known_to
+from shardforge.versions import OLDEST, ClusterVersion, knows
 
 ACTIVE = "active"
 DRAINING = "draining"
@@ -151,7 +151,7 @@ def admit(
     Raises: StorageError F0000 when the node has left or the id that it wants was given before, ConsensusError 55000
     when its release does not know the cluster version that is `needed`.
     """
-    if newest_known_to(version) < needed:
+    if not knows(version, needed):
         raise ConsensusError(
             f"the node's release is too old for this cluster, which has version {needed.label}",
             "55000",

@@ -16,7 +16,6 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.descriptor import Span
 from shardforge.shard.oracle.clocks import is_far, offset_in_words
-from shardforge.shard.previous import release_of
 from shardforge.storage.space import Space
 from shardforge.versions import NEWEST, ClusterVersion
 
@@ -164,7 +163,7 @@ def _node(node: NodeStatus) -> dict[str, Any]:
         "serving": node.is_controller,
         "excluded": node.excluded,
         "observer": member.observer,
-        "version": release_of(member.version),
+        "version": member.version,
         "holds_version": node.holds_version,
         "replicas": node.replicas,
         "leaders": node.leaders,

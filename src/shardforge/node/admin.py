@@ -29,7 +29,6 @@ from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.peer.opening import Standing
 from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.host import Host
-from shardforge.shard.previous import completed_status
 from shardforge.shard.replica import Replica
 from shardforge.sql.session.cluster import lock_view
 from shardforge.sql.session.commands import shard_view
@@ -90,7 +89,8 @@ class Operations:
                 answer = await self._calls.to(controller_node, STATUS, b"")
             except DatabaseError:
                 return self._own_status(None)
-            return completed_status(json.loads(answer))
+            status: dict[str, Any] = json.loads(answer)
+            return status
         controller = self._controller()
         return self._own_status(controller_node, None if controller is None else await controller.tick_now())
 

@@ -26,22 +26,21 @@ from shardforge.node.reports import (
     Reporter,
 )
 from shardforge.ports import Blocking, Clock, Network
-from shardforge.rpc.calls import NOTHING, Calls, Method, pack, unpack
+from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.shard.bootstrap import add_shards
 from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.previous import REPORT_WITH_BOOK
 from shardforge.shard.services import ShardServices
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
 from shardforge.storage.open_files import no_room
 from shardforge.txn.shards.shardmap import NOBODY
-from shardforge.versions import ClusterVersion, VersionState
+from shardforge.versions import VersionState
 
 BELIEF_SECONDS = 3.0
 """How long a node without the meta shard believes that whoever asked it last is still the controller."""
 
-REPORT = Method("poll", Poll, NodeReport, 1.0, since=ClusterVersion.V0_4)
+REPORT = Method("poll", Poll, NodeReport, 1.0)
 """Asks a node how it is, and tells it who the others are unless it knows."""
 CREATE = Method("create", list[ShardDescriptor], NOTHING, 10.0)
 """Asks a node to make room for replicas of shards, given without voters."""
@@ -101,7 +100,6 @@ class NodeAgent:
         """How this node asks others, and itself."""
         self.link_watch = LinkWatch(services, lambda: self.book.observers)
         self.calls.answer(REPORT, self._on_report)
-        self.calls.answer(REPORT_WITH_BOOK, self._on_report_with_book)
         self.calls.answer(CREATE, self._on_create)
         self.calls.answer(DROP, self._on_drop)
 
@@ -119,8 +117,6 @@ class NodeAgent:
         `last` is its last report, which tells what need not be sent again. Raises DatabaseError.
         """
         book = self.book
-        if not self.gate.allows(REPORT.since):
-            return unpack(await self.calls.to(node, REPORT_WITH_BOOK, pack(book)), NodeReport)
         if last is not None and last.book == book.age:
             report = await self.calls.to(node, REPORT, Poll(book.age, None, last.edition))
             if last.edition and report.edition == last.edition:
@@ -204,10 +200,6 @@ class NodeAgent:
                 await self.keep_version()
         report = self.report()
         return replace(report, shards=report.meta_shard) if poll.edition and poll.edition == report.edition else report
-
-    async def _on_report_with_book(self, body: bytes) -> bytes:
-        book = unpack(body, AddressBook)
-        return pack(await self._on_report(Poll(book.age, book)))
 
     async def _on_create(self, wanted: list[ShardDescriptor]) -> None:
         """Make room for replicas that are not here. Raises StorageError."""

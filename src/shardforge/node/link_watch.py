@@ -21,7 +21,6 @@ from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.leader.messages import Leave
 from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
-from shardforge.versions import ClusterVersion
 
 SHORTEST_ROUND_SECONDS: Final = 0.8 * ROUND_SECONDS
 
@@ -43,7 +42,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True):
     reports: list[LinkReport]
 
 
-PROBE: Final = Method("probe", Probe, Probe, 2 * ROUND_SECONDS, since=ClusterVersion.V0_4)
+PROBE: Final = Method("probe", Probe, Probe, 2 * ROUND_SECONDS)
 
 
 class LinkWatch:
@@ -126,8 +125,6 @@ class LinkWatch:
         return max(self._host.pause(ROUND_SECONDS), SHORTEST_ROUND_SECONDS)
 
     def _others(self) -> list[NodeId]:
-        if not self._host.gate.allows(PROBE.since):
-            return []
         return [node for node in self._services.nodes() if node != self._host.node]
 
     def _probe_all(self) -> None:

@@ -222,6 +222,7 @@ class Node:
         self.server = Server(config, self.sessions, tcp, gateway)
         reloader.users.append(self._use_certificates)
         self._use_certificates(reloader.certificates)
+        await local.update_format(tcp)
         self._address.listening = await self.server.listen(self._sockets)
         await self._monitoring.listen(gateway)
         identity = await arrival.identity(known, self._listening_since)

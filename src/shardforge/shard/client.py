@@ -299,7 +299,7 @@ class ShardClient:
         self.listeners: list[Callable[[], None]] = []
         """Each is called when the map has changed."""
         self.recovering: list[Location] = []
-        """The leaders here that are finding their intents. Their tenure is still 0, so release 0.3.0 ignores them."""
+        """The leaders here that are finding their intents. Their tenure is still 0."""
         self.replica_reads = 0
         """How often a replica was read here that another node leads."""
         self._read: list[Shard] = []

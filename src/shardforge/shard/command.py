@@ -55,7 +55,7 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class CommitEach(msgspec.Struct, frozen=True, array_like=True, tag=24):
-    """It is new in version 0.4. A key may be written several times."""
+    """The versions of a batch of lone changes, and their receipt. A key may be written several times."""
 
     term: int
     writes: Sequence[KeyValue]

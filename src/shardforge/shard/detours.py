@@ -16,7 +16,6 @@ from shardforge.errors import NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler, Network
 from shardforge.rpc.calls import Method, pack, unpack
-from shardforge.versions import ClusterVersion
 
 FRAME: Final = ""
 """Stands for the method of a relayed frame."""
@@ -33,7 +32,7 @@ class Relayed(msgspec.Struct, frozen=True, array_like=True):
     seconds: float
 
 
-RELAY: Final = Method("relay", Relayed, bytes, since=ClusterVersion.V0_4)
+RELAY: Final = Method("relay", Relayed, bytes)
 
 
 class Detours:

@@ -42,7 +42,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import CacheMemory
 from shardforge.storage.open_files import FileBudget
 from shardforge.storage.space import Pressure, Space
-from shardforge.versions import ClusterVersion, VersionGate
+from shardforge.versions import VersionGate
 
 FilesOf = Callable[[ShardDescriptor], ShardFiles]
 
@@ -84,7 +84,7 @@ class Host:
         self.node = node
         self.gate = VersionGate()
         self.detours = network = Detours(node, network)
-        self.peers = Peers(network, clock, self.gate, self._on_raft)
+        self.peers = Peers(network, clock, self._on_raft)
         self.counters = LogCounters()
         self.snapshots = SnapshotCounters()
         self.lost: dict[ShardId, DamageError] = {}
@@ -465,7 +465,7 @@ class Host:
                 ticks += 1
                 if ticks % EXPIRY_TICKS == 0:
                     self._look_after_replicas()
-            if ticks - beaten >= self._timing.heartbeat_ticks and self.gate.allows(ClusterVersion.V0_4):
+            if ticks - beaten >= self._timing.heartbeat_ticks:
                 beaten = ticks
                 self.sleep.beat(self._awake(), still=self.stillness is not None)
 

@@ -19,7 +19,6 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Clock, Network
 from shardforge.raft.messages import Message
 from shardforge.shard.wire import WORKING, Addressed, Envelope, Frame, Returned, decode_frame, encode
-from shardforge.versions import ClusterVersion, VersionGate
 
 WAIT_NS: Final = 1_000_000
 """Frames wait until so long after the last ones at most."""
@@ -43,9 +42,7 @@ class _Unsent:
 class Peers:
     """The frames of one process."""
 
-    def __init__(
-        self, network: Network, clock: Clock, gate: VersionGate, on_raft: Callable[[NodeId, Sequence[Addressed]], None]
-    ) -> None:
+    def __init__(self, network: Network, clock: Clock, on_raft: Callable[[NodeId, Sequence[Addressed]], None]) -> None:
         self.on_calls: Callable[[NodeId, Sequence[Envelope]], None] = lambda _sender, _calls: None
         self.on_answers: Callable[[Sequence[Returned]], None] = lambda _answers: None
         self.on_leaving: Callable[[], None] = lambda: None
@@ -53,7 +50,6 @@ class Peers:
         self._on_raft = on_raft
         self._network = network
         self._clock = clock
-        self._gate = gate
         self._unsent: dict[int, _Unsent] = {}
         self._due = False
         self._stirred = False
@@ -89,7 +85,7 @@ class Peers:
         return fits
 
     def _takes(self, node: NodeId, unsent: _Unsent, size: int) -> bool:
-        if not unsent.size and not (self._gate.allows(ClusterVersion.V0_4) and self._network.is_clear(node)):
+        if not unsent.size and not self._network.is_clear(node):
             return False
         if unsent.size + size > ROOM_BYTES:
             return False

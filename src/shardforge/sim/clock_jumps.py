@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from shardforge.sim.cluster import FACTOR, SimNode
 from shardforge.sim.true_time import MARGIN_US
 from shardforge.sim.world import World
-from shardforge.versions import NEWEST
 
 JUMPS_US = (120_000_000, 2 * 86_400_000_000)
 SMALL_JUMPS_US = (100_000, 400_000, 3_000_000)
@@ -33,8 +32,7 @@ class ClockJumps:
         if self._busy or (self._recovering is not None and not self._recovering.done()):
             return
         choice = self._world.random
-        compared = len(self._nodes) >= FACTOR and all(one.version.version >= NEWEST for one in self._nodes)
-        outvoted = compared and choice.random() < ONE_CLOCK
+        outvoted = len(self._nodes) >= FACTOR and choice.random() < ONE_CLOCK
         nodes = [node] if outvoted else choice.sample(self._nodes, choice.randint(1, len(self._nodes)))
         sizes = JUMPS_US if outvoted else JUMPS_US + SMALL_JUMPS_US
         jumps = [choice.choice((-1, 1)) * choice.choice(sizes) for _ in nodes]

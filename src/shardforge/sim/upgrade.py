@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
@@ -16,8 +16,8 @@ from typing import Any, Final
 import msgspec
 
 from shardforge.node.agent import NodeAgent
-from shardforge.raft.messages import HOST_MESSAGES, EntryKind
-from shardforge.shard import command, previous, wire
+from shardforge.raft.messages import EntryKind
+from shardforge.shard import command, wire
 from shardforge.shard.wire import decode_frame
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.network import RAFT, Parcel
@@ -33,12 +33,12 @@ RACE_SECONDS_MAX: Final = 0.7
 
 
 class PreviousAgent(NodeAgent):
-    """The agent of the previous release, which knows nothing of the cluster's version."""
+    """The agent of the previous release, which knows no version but the oldest."""
 
-    release = previous.CALLS_ITSELF
+    release = f"{OLDEST.label}.0"
 
     async def keep_version(self) -> None:
-        """Ignore what books say of it."""
+        """Pin nothing, whatever a book proposes."""
 
 
 async def install(node: SimNode, *, old: bool) -> bool:
@@ -92,8 +92,9 @@ class Upgrade:
 
 
 @cache
-def _previous_forms() -> frozenset[str]:
-    return frozenset(json.loads(PREVIOUS_FORMS.read_text(encoding="utf-8")))
+def _previous_forms() -> Mapping[str, Any]:
+    shapes: Mapping[str, Any] = json.loads(PREVIOUS_FORMS.read_text(encoding="utf-8"))
+    return shapes
 
 
 def form_of(family: str, kind: type[msgspec.Struct]) -> str:
@@ -104,13 +105,11 @@ def form_of(family: str, kind: type[msgspec.Struct]) -> str:
 def _forms_in(parcel: Parcel) -> Iterator[str]:
     if parcel.method == RAFT:
         for _, message in decode_frame(parcel.body).raft:
-            if message.kind in HOST_MESSAGES:
-                yield "a beat for sleeping groups"
             for entry in message.entries:
                 if entry.kind is EntryKind.NORMAL and entry.data:
                     yield from _commands_in(command.decode(entry.data))
         return
-    yield "a call in a frame" if parcel.framed else f"method {parcel.method}"
+    yield f"method {parcel.method}"
     if (call := parcel.call) is not None:
         yield form_of("call", type(call))
         if parcel.answer is not None:
@@ -123,5 +122,28 @@ def _commands_in(commands: Sequence[Any]) -> Iterator[str]:
         if isinstance(one, command.Assemble):
             yield from _commands_in([one.command])
         for key, row in getattr(one, "writes", ()):
-            if row and key.startswith(codec.CATALOG_PREFIX) and codec.is_marked(row):
-                yield f"the definition of {codec.decode_row(row)[1].name}"
+            if row and key.startswith(codec.CATALOG_PREFIX):
+                descriptor = codec.decode_row(row)[1]
+                form = f"stored {type(descriptor).__name__}"
+                yield form
+                yield from _new_fields_in(descriptor, _previous_forms().get(form))
+
+
+def _new_fields_in(value: object, shape: Any) -> Iterator[str]:
+    """The fields that a recorded shape lacks, and that do not have their defaults. An old node would ignore them."""
+    if isinstance(shape, dict) and "one of" in shape:
+        for one in shape["one of"]:
+            yield from _new_fields_in(value, one)
+    elif isinstance(shape, dict) and isinstance(value, msgspec.Struct):
+        for field in _fields_of(type(value)):
+            part = getattr(value, field.name)
+            if field.name in shape["fields"]:
+                yield from _new_fields_in(part, shape["fields"][field.name])
+            elif part != (field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()):
+                yield f"the field {type(value).__name__}.{field.name}"
+    elif isinstance(shape, list) and isinstance(value, tuple | list | dict):
+        for part in value.values() if isinstance(value, dict) else value:
+            yield from _new_fields_in(part, shape[-1])
+
+
+_fields_of: Final = cache(msgspec.structs.fields)

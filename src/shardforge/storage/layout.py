@@ -20,7 +20,6 @@ Invariant: at most one process uses a directory, and never one of a newer format
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 import tomllib
@@ -36,6 +35,7 @@ from google_crc32c import value as crc32c
 from shardforge.errors import StorageError
 from shardforge.storage.aside import FOLDER, link_aside, put_aside, shrink
 from shardforge.storage.damage import DamageError, unreadable
+from shardforge.storage.directory_lock import take_lock
 from shardforge.storage.files import Files, OsFiles, failure, write_whole
 from shardforge.storage.flat_toml import Value, as_toml
 from shardforge.storage.rocksdb.engine_folders import DATA, interrupted, put_in_place
@@ -155,7 +155,7 @@ class DataDirectory:
                 _check_free(path)
             for folder in (path, path / "cluster", path / "shards", path / "logs"):
                 _make_folder(files, folder)
-            directory = cls(path, _take_lock(path), files)
+            directory = cls(path, take_lock(path), files)
         except OSError as error:
             raise failure(error, f'use data directory "{path}"') from error
         try:
@@ -174,7 +174,7 @@ class DataDirectory:
         if not (path / "cluster" / "cluster.toml").exists():
             raise _refusal(path, "is not there" if not path.exists() else "is not one of a ShardForge node")
         try:
-            directory = cls(path, _take_lock(path), OsFiles())
+            directory = cls(path, take_lock(path), OsFiles())
             directory._remove_leftovers()
         except OSError as error:
             raise failure(error, f'use data directory "{path}"') from error
@@ -270,10 +270,21 @@ class DataDirectory:
 
     @property
     def version(self) -> VersionState:
-        """The cluster's version, as node.toml has it."""
+        """The cluster's version, as node.toml has it.
+
+        An outdated directory gets the newest. Its node then refuses all nodes of older releases, which is necessary,
+        because these still rely on a version that this release cannot keep to.
+        """
+        if self.is_outdated:
+            return VersionState.at(NEWEST)
         node = self._read(self._node_file)
-        pinned, at = ClusterVersion(max(node["format_version"], OLDEST)), node.get("pinned_at", (0, 0))
-        return VersionState(ClusterVersion(node.get("cluster_version", OLDEST)), pinned, (at[0], at[1]))
+        version, pinned, at = node["cluster_version"], node["format_version"], node["pinned_at"]
+        return VersionState(ClusterVersion(version), ClusterVersion(pinned), (at[0], at[1]))
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the cluster's version is older than any that this release can work in."""
+        return bool(self._read(self._node_file).get("cluster_version", 0) < OLDEST)
 
     def write_version(self, version: VersionState) -> None:
         """Note the cluster's version. Releases that lack the pinned one refuse the directory from here on."""
@@ -581,20 +592,3 @@ def _make_folder(files: Files, path: Path) -> None:
         return
     path.mkdir(mode=0o700, parents=True)
     files.sync_folder(path.parent)
-
-
-def _take_lock(path: Path) -> int:
-    """A descriptor that holds the directory's lock; the file names the process, for people."""
-    descriptor = os.open(path / "cluster" / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError as error:
-        holder = os.read(descriptor, 20).decode(errors="replace").strip() or "unknown"
-        os.close(descriptor)
-        raise StorageError(
-            f'data directory "{path}" is in use by another server (process {holder})',
-            "55006",
-        ) from error
-    os.ftruncate(descriptor, 0)
-    os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
-    return descriptor

@@ -46,7 +46,6 @@ from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.bulk.streaming import stream
 from shardforge.txn.states import TxnState
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -203,10 +202,13 @@ class CommitProcess:
             self._prewrite()
 
     def _prewrite(self) -> None:
-        """Leaders of release 0.3.0 do not allocate. A large commit gains nothing by it, and may have reserved."""
+        """Send `Prewrite` to every written shard. The leaders allocate the timestamp, unless the commit is large.
+
+        A large commit would gain no time by that, and it may have reserved a timestamp already.
+        """
         txn, attempt, floor = self._transaction.id, self._attempt, Timestamp(max(0, self._reserved - 1))
         client = self._coordinator.client
-        allocates = client.host.gate.allows(ClusterVersion.V0_4) and not is_large(self._transaction)
+        allocates = not is_large(self._transaction)
         if allocates and not self._trusted_until and attempt.reaches_all_locks():
             self._trusted_until = client.now() + VERDICT_SECONDS / 2
         calls = [

@@ -43,7 +43,6 @@ from shardforge.txn.stale.reader import Replicas, StaleTransaction
 from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 from shardforge.txn.writes import WriteMemory
-from shardforge.versions import ClusterVersion
 
 __all__ = [
     "Coordinator",
@@ -120,7 +119,7 @@ class Coordinator:
             return None
         shard = self.router.shard_of(key)
         led = shard.tenure > 0 if shard.local is None else shard.local.serves
-        return shard if led and self.client.host.gate.allows(ClusterVersion.V0_4) else None
+        return shard if led else None
 
     @property
     def membership(self) -> Membership:

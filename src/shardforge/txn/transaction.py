@@ -36,7 +36,6 @@ from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, try_fetch
 from shardforge.txn.rows import HeldLock, Isolation, Locked, ReadSet, WaitPolicy
 from shardforge.txn.savepoints import Savepoints
 from shardforge.txn.states import TxnState, may_follow
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -496,7 +495,7 @@ class Transaction(Reader):
         locks, streamed = self.row_locks, 0 if self.streamed is None else len(self.streamed.keys)
         if not self._coordinator.memory.are_many(max(len(locks.held) - locks.unescalated, streamed)):
             return False
-        return not locks.has_ahead and self._coordinator.client.host.gate.allows(ClusterVersion.V0_4)
+        return not locks.has_ahead
 
     async def _escalate(self) -> None:
         await preemptible(escalate(self, self._coordinator.memory.locks_max))

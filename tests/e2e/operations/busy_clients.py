@@ -140,8 +140,6 @@ class BusyClients:
                     return
             except psycopg2.errors.ObjectInUse:  # the slot belongs to a killed node until that is declared dead
                 self._over.wait(PAUSE_SECONDS)
-            except psycopg2.errors.ProtocolViolation:  # 0.3.0 refuses two confirmations that arrive together
-                assert "PYTHONPATH" in self._cluster.nodes[number].settings, "only the old release does"
             except psycopg2.Error as error:
                 if self.restarting != number:
                     raise AssertionError(f"the consumer at node {number} got {error!r}") from error

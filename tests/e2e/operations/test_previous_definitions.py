@@ -1,4 +1,4 @@
-"""A real node of release 0.3.0 and one of today read each other's definitions alike, or refuse them."""
+"""Real nodes of earlier releases and one of today read each other's definitions alike, or refuse them."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from shardforge.versions import NEWEST
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
-from tests.golden.definitions import OLD
-from tests.golden.releases import command, source_of
+from tests.golden.definitions import DEFINITIONS
+from tests.golden.releases import PREVIOUS_RELEASE, command, source_of
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -84,28 +85,46 @@ def restore(server: ServerProcess, backup: Path) -> subprocess.CompletedProcess[
     return subprocess.run(line, env=os.environ | server.settings, capture_output=True, text=True, timeout=120)
 
 
-def test_definitions_go_both_ways_unless_they_are_new(tmp_path: Path) -> None:
-    of_old = {"PYTHONPATH": str(source_of("ca2e9c1b", tmp_path))}
+def release(commit: str, folder: Path) -> dict[str, str]:
+    return {"PYTHONPATH": str(source_of(commit, folder))}
+
+
+def define(server: ServerProcess, *more: str) -> dict[str, object]:
+    execute(server, *DEFINITIONS, *ROWS, *more)
+    given = answers(server)
+    assert {one for one in given.values() if isinstance(one, str)} == {"23502", "23505", "23514"}
+    return given
+
+
+def test_definitions_go_both_ways(tmp_path: Path) -> None:
+    of_old = release(PREVIOUS_RELEASE, tmp_path)
     with started(tmp_path / "raised", of_old) as old:
-        execute(old, *OLD, *ROWS)
-        expected = answers(old)
-        assert {one for one in expected.values() if isinstance(one, str)} == {"23502", "23505", "23514"}
+        expected = define(old, VIRTUAL)
     with started(tmp_path / "raised", {}) as new:
-        until(lambda: answer(new, VIRTUAL) == [])
+        until(lambda: f"format_version = {NEWEST:d}" in (new.data / "cluster" / "node.toml").read_text())
+        assert answers(new) == expected
+        execute(new, "ALTER TABLE doubled ADD c int")
+        command(new, "backup", "create", str(tmp_path / "backup"))
+    with started(tmp_path / "restored", of_old) as old:
+        restore(old, tmp_path / "backup").check_returncode()
+        assert answers(old) == expected
+        assert answer(old, "INSERT INTO doubled (a) VALUES (2) RETURNING *") == [(2, 4, None)]
+    with started(tmp_path / "held", of_old) as old:
+        execute(old, DEFINITIONS[0])
+    with started(tmp_path / "held", {"SHARDFORGE_CLUSTER_HOLD_VERSION": "true"}) as new:
+        execute(new, *DEFINITIONS[1:], *ROWS, VIRTUAL)
+    with started(tmp_path / "held", of_old) as old:
+        assert answers(old) == expected
+
+
+def test_definitions_of_0_3_0_keep_their_meaning_and_that_release_refuses_a_newer_backup(tmp_path: Path) -> None:
+    of_old = release("ca2e9c1b", tmp_path)
+    with started(tmp_path / "upgraded", of_old) as old:
+        expected = define(old)
+    with started(tmp_path / "upgraded", {}) as new:
         assert answers(new) == expected
         execute(new, VIRTUAL)
-        command(new, "backup", "create", str(tmp_path / "marked"))
-        execute(new, "ALTER TABLE doubled DROP b")
-        command(new, "backup", "create", str(tmp_path / "plain"))
+        command(new, "backup", "create", str(tmp_path / "backup"))
     with started(tmp_path / "restored", of_old) as old:
-        assert "a catalog row cannot be read: b'4'" in restore(old, tmp_path / "marked").stderr
+        assert "a catalog row cannot be read: b'4'" in restore(old, tmp_path / "backup").stderr
         assert answer(old, "TABLE words") == "42P01"
-        restore(old, tmp_path / "plain").check_returncode()
-        assert answers(old) == expected
-    with started(tmp_path / "held", of_old) as old:
-        execute(old, OLD[0])
-    with started(tmp_path / "held", {"SHARDFORGE_CLUSTER_HOLD_VERSION": "true"}) as new:
-        execute(new, *OLD[1:], *ROWS)
-        assert answer(new, VIRTUAL) == "55000"
-    with started(tmp_path / "held", of_old) as old:
-        assert answers(old) == expected

@@ -1,4 +1,4 @@
-"""Three real nodes of release 0.3.0 are upgraded one by one under load, and go back until the version is raised."""
+"""Three real nodes of release 0.4.0 are upgraded one by one under load, and go back until the version is raised."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.operations.busy_clients import LAST, BusyClients
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
-from tests.golden.releases import command, source_of
+from tests.golden.releases import PREVIOUS_RELEASE, command, source_of
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(900)]
 
-OLD, NEW = "0.3.0", __version__
+OLD, NEW = "0.4.0", __version__
 TRANSFERS = "SELECT id, source, target, amount FROM transfer"
 
 
@@ -29,7 +29,7 @@ class Rollout:
     """A cluster of the previous release, whose nodes change their release under the clients' work."""
 
     def __init__(self, folder: Path) -> None:
-        self.of_old = {"PYTHONPATH": str(source_of("ca2e9c1b", folder))}
+        self.of_old = {"PYTHONPATH": str(source_of(PREVIOUS_RELEASE, folder))}
         self._common = {"SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "3"}
         self.cluster = ClusterProcesses(folder, settings=self._common | self.of_old)
         self.clients = BusyClients(self.cluster)
@@ -119,7 +119,7 @@ def check_the_old_release_is_refused(rollout: Rollout, folder: Path) -> None:
     node, member = cluster.nodes[3], cluster.nodes[1].advertised
     node.stop()
     refused = rollout.old_command("start", "--data-dir", str(node.data), "--bind", node.advertised)
-    assert "has format 4, but this version of ShardForge knows formats up to 3" in refused.stderr
+    assert f"has format {NEWEST:d}, but this version of ShardForge knows formats up to {OLDEST:d}" in refused.stderr
     node.start()
     refused = rollout.old_command("start", "--data-dir", str(folder / "new"), "--bind", "127.0.0.1:0", "--join", member)
     assert f"too old for this cluster, which has version {NEWEST.label}" in refused.stderr

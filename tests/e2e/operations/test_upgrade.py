@@ -1,4 +1,4 @@
-"""A cluster of release 0.1.0 or 0.2.0 is stopped and started with this one. Nodes of the two refuse each other."""
+"""A cluster of release 0.1.0 to 0.3.0 is stopped and started with this one. Nodes of the two refuse each other."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ LARGE = "".join(hashlib.sha256(b"%d" % number).hexdigest() for number in range(5
 """More than one entry of the log takes."""
 
 
-@pytest.fixture(params=["d327bbb", "8de1cde7"])
+@pytest.fixture(params=["d327bbb", "8de1cde7", "ca2e9c1b"])
 def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     """The source of a release."""
     return source_of(request.param, tmp_path)
@@ -77,8 +77,15 @@ def test_nothing_is_lost(
         insist(cluster, lambda connection: connection.execute("ALTER ROLE shardforge PASSWORD 'a good one'"))
         insist(cluster, lambda connection: write(connection, 0))
         end(early)
+        with pytest.raises(AssertionError, match="still runs an older release"):
+            upgrade(early)
+        for node in others:
+            end(node)
         upgrade(early)
-        until(lambda: logged(early, "stop all nodes") and any(logged(node, "speaks versions 3") for node in others))
+        for node in others:  # as if they had been missed
+            node.start()
+        refusal = f"speaks versions {NEWEST:d}"
+        until(lambda: logged(early, "stop all nodes") and any(logged(node, refusal) for node in others))
         insist(cluster, lambda connection: write(connection, 1))  # the upgraded node gets this from the others' logs
         for node in others:
             end(node)

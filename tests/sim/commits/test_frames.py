@@ -17,8 +17,7 @@ from shardforge.shard.peers import ROOM_BYTES, Peers
 from shardforge.sim.network import Parcel
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, moment, play
 from tests.sim.mutation import mutated
-from tests.sim.scenes import Cluster, boundary_of, now
-from tests.sim.test_upgrade import play_upgrade
+from tests.sim.scenes import boundary_of, now
 
 LEADER = 2
 
@@ -172,16 +171,6 @@ def test_a_build_without_the_rule_is_noticed(name: str) -> None:
     scene, *change = MUTANTS[name]
     with mutated(*change), pytest.raises(AssertionError):
         play(scene)
-
-
-@pytest.mark.interpreted
-def test_a_build_that_sends_such_frames_to_the_previous_release_is_noticed() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await cluster[2].services.oracle.next()
-
-    assert not play_upgrade(scene)
-    with mutated(Peers._takes, "self._gate.allows(ClusterVersion.V0_4)", "True"):
-        assert play_upgrade(scene) == ["a call in a frame is used too early"]
 
 
 def test_a_handler_or_a_reply_that_fails_loses_no_other_item_of_its_frame() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
@@ -14,11 +13,10 @@ from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
 from shardforge.sql.session.parked_rows import ParkedRead
 from shardforge.sql.session.routing.guests import Guests
-from shardforge.sql.session.routing.queries import RoutedQuery, route_query
+from shardforge.sql.session.routing.queries import RoutedQuery
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.lone_change import LoneChange
 from shardforge.txn.transaction import Transaction
-from shardforge.versions import OLDEST
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, play, read
 from tests.sim.commits.test_routed_changes import calls_of, commit_before_the_call, teach
 from tests.sim.commits.test_routed_queries import SUM, open_shops
@@ -102,14 +100,6 @@ async def a_process_without_a_lease_inserts_a_row(s: Stage) -> None:
     assert ChangeRow not in calls
 
 
-async def an_older_node_may_lead_the_shop(s: Stage) -> None:
-    await open_shops(s)
-    calls = calls_of(s)
-    with patch.object(s.cluster[CLIENT].host.gate, "allows", lambda since: since <= OLDEST):
-        assert await s.client.value(SUM) == 4
-    assert RunQuery not in calls
-
-
 async def a_trigger_gets_a_new_body_with_the_locked_row(s: Stage) -> None:
     body = "CREATE OR REPLACE FUNCTION scale() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.n := {}; RETURN NEW; END'"
     await s.other.run(body.format(0), "CREATE TRIGGER scale BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION scale()")
@@ -128,7 +118,6 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (the_process_of_the_leader_has_no_lease, Guests._check_catalog, "catalog.coordinator.serves()", "True"),
     (the_catalog_of_the_leader_lags, Guests._check_catalog, " or catalog.position < defined", ""),
     (a_process_without_a_lease_inserts_a_row, Coordinator.lone_shard, "self.serves()", "True"),
-    (an_older_node_may_lead_the_shop, route_query, "coordinator.client.host.gate.allows(ClusterVersion.V0_4)", "True"),
     (a_trigger_gets_a_new_body_with_the_locked_row, Transaction.settle_locks, "self.definitions.is_marked()", "False"),
 ]
 

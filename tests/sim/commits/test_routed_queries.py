@@ -103,7 +103,7 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (a_query_names_a_second_shop, confinement._Tenant.prefix, " or found.count(found[0]) < len(found)", ""),
     (a_join_leads_to_a_second_shop, confinement._compared_with, " and value.column in joined", ""),
     (a_block_keeps_its_snapshot, queries._sees_committed, "not transaction.sees_newest or ", ""),
-    (a_block_has_renamed_a_label, queries.route_query, "session.overlay is not None or ", ""),
+    (a_block_has_renamed_a_label, queries.route_query, "session.overlay is not None", "False"),
     (a_committed_row_is_still_an_intent, SpanScan._reader, "reader.pending.commits and", "False and"),
     (the_rows_move_to_a_child_unannounced, Guests.query, "self._check_catalog", "max"),
     (

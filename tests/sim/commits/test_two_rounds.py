@@ -13,11 +13,10 @@ from shardforge.shard.leader.messages import Decide, Finish, Prewrite, Renew, Un
 from shardforge.sim.network import RAFT
 from shardforge.txn.attempt import Attempt
 from shardforge.txn.commit import CommitProcess
-from shardforge.versions import OLDEST
 from tests.sim import commit_scenes as scenes
 from tests.sim.commit_scenes import CLIENT, SNAPSHOT, Stage, add, moment, read
 from tests.sim.mutation import mutated
-from tests.sim.scenes import Held, SceneClient, until
+from tests.sim.scenes import Held, SceneClient
 
 
 def lock(row: int) -> str:
@@ -56,20 +55,6 @@ async def only_the_last_timestamp_tells_of_a_death(s: Stage) -> None:
     await moment()
     news.release()
     await s.expect(0, s.a, s.b)
-
-
-async def the_cluster_still_has_the_previous_version(s: Stage) -> None:
-    await s.client.run(*s.both[:-1])
-    new = s.hold(Prewrite, when=lambda parcel: parcel.call.allocates)
-    finish = s.hold(Finish)
-    with patch.object(s.cluster[CLIENT].host.gate, "allows", lambda since: since <= OLDEST):
-        commit = s.client.start("COMMIT")
-        await until(lambda: new.parcels or finish.parcels)
-    await moment()
-    assert not new.parcels
-    assert not commit.done(), "an old leader would refuse NOWAIT at once"
-    finish.release()
-    await s.expect(await commit == "ok", s.a, s.b)
 
 
 # ---- scans without a snapshot (R2) -------------------------------------------------------------------
@@ -236,10 +221,6 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "a leader ignores the roster of its timestamp": (
         only_the_last_timestamp_tells_of_a_death,
         mutated(commits._Prewriting.stamp, "self._check()", "pass"),
-    ),
-    "the version is not asked": (
-        the_cluster_still_has_the_previous_version,
-        mutated(CommitProcess._prewrite, "client.host.gate.allows(ClusterVersion.V0_4)", "True"),
     ),
     "the anchor's intents take a timestamp that nobody there has heard of": (
         a_merge_brings_intents_to_the_anchor,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from shardforge import __version__
 from shardforge.cluster.members import Member, admit, decode_member, encode_member
 from shardforge.ids import NodeId
 from shardforge.node.membership.join import JoinRequest
@@ -15,10 +16,10 @@ from tests.three_nodes import Three, on_three, until
 
 
 def test_who_joins_says_where_it_stands_and_may_say_otherwise_when_it_asks_again():
-    member = admit([], "token", "a:1", "0.1", 0, 0, locality="zone=a")
+    member = admit([], "token", "a:1", __version__, 0, 0, locality="zone=a")
     assert decode_member(encode_member(member)) == member
     assert member.locality == "zone=a"
-    again = admit([member], "token", "b:1", "0.1", 0, 0, locality="zone=b")
+    again = admit([member], "token", "b:1", __version__, 0, 0, locality="zone=b")
     assert (again.id, again.locality) == (member.id, "zone=b")
 
 

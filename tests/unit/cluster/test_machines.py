@@ -7,6 +7,7 @@ from collections.abc import Collection
 import pytest
 from msgspec.structs import replace
 
+from shardforge import __version__
 from shardforge.cluster.liveness import Sight
 from shardforge.cluster.members import DRAINING, Member, admit, drained, like_its_machine
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
@@ -83,7 +84,7 @@ def test_the_last_machine_cannot_leave_but_its_further_processes_can() -> None:
 
 def test_a_further_process_observes_and_leaves_as_its_machine_does() -> None:
     first = replace(machines(1)[0], observer=True, state=DRAINING)
-    new = admit([first], "token", "a:2", "0.1", 0, 0, machine=first.id, process=2)
+    new = admit([first], "token", "a:2", __version__, 0, 0, machine=first.id, process=2)
     assert (new.observer, new.state) == (True, DRAINING)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from shardforge import __version__
 from shardforge.cluster.goal import Goal, next_step
 from shardforge.cluster.liveness import Sight
 from shardforge.cluster.members import DRAINING, Member, admit, decommissioned, drained
@@ -80,9 +81,9 @@ def test_an_observer_may_always_go_and_a_voter_is_not_replaced_by_one():
 
 
 def test_who_joined_as_an_observer_stays_one():
-    member = admit(VOTERS, "token", "a:1", "0.1", 0, 0, observer=True)
+    member = admit(VOTERS, "token", "a:1", __version__, 0, 0, observer=True)
     assert (member.id, member.observer) == (4, True)
-    again = admit([*VOTERS, member], "token", "b:1", "0.1", 0, 0, observer=False)
+    again = admit([*VOTERS, member], "token", "b:1", __version__, 0, 0, observer=False)
     assert again.observer, "the same request, repeated"
     assert again.address == "b:1"
 

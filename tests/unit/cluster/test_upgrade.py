@@ -11,19 +11,18 @@ from shardforge.cluster.members import DRAINING, LEFT, Member, admit
 from shardforge.cluster.status import NodeStatus, document
 from shardforge.cluster.upgrade import Stance, agreed, all_pinned
 from shardforge.errors import ConsensusError
-from shardforge.shard.previous import completed_status
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.lost_identity import make_identity_anew
 from shardforge.versions import NEWEST, OLDEST, VersionState, newest_known_to
 
 THREE = [Member(n, f"a:{n}") for n in (1, 2, 3)]
-NEW, OLD = Stance(__version__), Stance("0.1.0")
+NEW, OLD = Stance(__version__), Stance(f"{OLDEST.label}.0")
 PINNED = VersionState(OLDEST, NEWEST, (2, 50))
 
 
 @pytest.mark.parametrize(
     ("release", "version"),
-    [("", OLDEST), ("0.1.0", OLDEST), (__version__, NEWEST), ("0.10.2", NEWEST), ("1.0", NEWEST)],
+    [("", OLDEST), (OLD.release, OLDEST), (__version__, NEWEST), ("0.10.2", NEWEST), ("1.0", NEWEST)],
 )
 def test_a_release_knows_the_versions_up_to_its_own(release: str, version: int) -> None:
     assert newest_known_to(release) == version
@@ -76,6 +75,11 @@ def test_the_previous_release_joins_until_the_version_is_raised() -> None:
         admit(members, "token", "a:2", OLD.release, 0, 0, needed=NEWEST)
 
 
+def test_an_earlier_release_is_not_admitted_though_a_node_of_the_previous_one_has_passed_its_request_on() -> None:
+    with pytest.raises(ConsensusError, match=f"too old for this cluster, which has version {OLDEST.label}"):
+        admit([Member(1, "a:1", version=__version__)], "token", "a:2", "0.1.0", 0, 0, needed=OLDEST)
+
+
 def test_the_format_of_a_directory_follows_its_pin(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path, node_id=2, cluster_name="c", joined="id")
     file = tmp_path / "cluster" / "node.toml"
@@ -106,15 +110,9 @@ def test_a_directory_that_has_lost_its_version_refuses_older_releases(tmp_path: 
     directory.close()
 
 
-def test_the_status_names_each_release_whichever_has_made_it() -> None:
+def test_the_status_names_each_release() -> None:
     members = [Member(1, "a:1", version=OLD.release), Member(2, "a:2", version=__version__)]
     nodes = [NodeStatus(member, True, member.id == 1, 0, 0, 0.0, 0.0) for member in members]
     status = document("c", "id", 1, nodes, [], 3, [], version=OLDEST)
-    assert status["cluster_version"] == "0.3"
-    assert list(cluster_tables.nodes(status).columns[2].cells) == ["0.3.0", __version__]
-    of_the_old = {name: value for name, value in status.items() if name != "cluster_version"}
-    of_the_old["nodes"] = [
-        {name: value for name, value in node.items() if name != "holds_version"} | {"version": member.version}
-        for node, member in zip(status["nodes"], members, strict=True)
-    ]
-    assert completed_status(of_the_old) == status
+    assert status["cluster_version"] == OLDEST.label
+    assert list(cluster_tables.nodes(status).columns[2].cells) == [OLD.release, __version__]

@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 import json
-from typing import get_args
+from collections.abc import Iterator
+from typing import Any, get_args
 
 import msgspec
 import pytest
+from msgspec import inspect
 
-from shardforge.node.reports import AddressBook, NodeReport
-from shardforge.shard import previous, wire
+from shardforge.shard import wire
 from shardforge.shard.leader import messages, watch_messages
+from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of
 
 PREVIOUS = json.loads(RECORDED.read_text(encoding="utf-8"))
-IN_BYTES = {previous.REPORT_WITH_BOOK.name: tuple[AddressBook, NodeReport]}
-"""What the bytes of the methods in `shard/previous.py` hold."""
+ADDED_FIELDS: set[str] = set()
+"""Fields of descriptors that the previous release lacks, such as "Column.virtual". Each waits for the gate."""
 
 
 def test_every_form_of_the_previous_release_has_only_grown() -> None:
-    now = forms() | {f"method {name}": shape_of(kind) for name, kind in IN_BYTES.items()}
+    now = forms()
     changed = [name for name, shape in PREVIOUS.items() if not fits(shape, now.get(name))]
     assert not changed, "give the new form a name or tag of its own, and keep the old one (docs/design/upgrades.md)"
 
@@ -28,6 +30,29 @@ def test_every_form_of_the_previous_release_has_only_grown() -> None:
 def test_a_method_says_whether_the_previous_release_lacks_it() -> None:
     wrong = [name for name, one in methods().items() if (one.since > OLDEST) == (f"method {name}" in PREVIOUS)]
     assert not wrong, "see `Method.since`"
+
+
+def added_fields(info: Any, old: Any) -> Iterator[str]:
+    """The fields of a type and of its parts that a recorded shape lacks."""
+    if isinstance(info, inspect.StructType) and old != "itself":
+        for field in info.fields:
+            if field.name in old["fields"]:
+                yield from added_fields(field.type, old["fields"][field.name])
+            else:
+                yield f"{info.cls.__name__}.{field.name}"
+    elif isinstance(info, inspect.UnionType):
+        for one, shape in zip(info.types, old["one of"], strict=True):
+            yield from added_fields(one, shape)
+    elif isinstance(info, inspect.CollectionType | inspect.DictType):
+        yield from added_fields(info.value_type if isinstance(info, inspect.DictType) else info.item_type, old[-1])
+
+
+def test_every_added_field_of_a_descriptor_is_accounted_for() -> None:
+    """An old node ignores such a field, and drops it when it writes the descriptor again."""
+    added = [
+        added_fields(inspect.type_info(kind), PREVIOUS[f"stored {kind.__name__}"]) for kind in get_args(Descriptor)
+    ]
+    assert set().union(*added) == ADDED_FIELDS, "see docs/design/upgrades.md"
 
 
 def test_every_call_and_answer_stands_in_its_union() -> None:

@@ -21,7 +21,6 @@ from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.lone_change import LoneChange
-from shardforge.versions import ClusterVersion
 from tests.asynchronous import given_by
 from tests.inline import Inline
 from tests.stores import LoneStore, open_store
@@ -32,7 +31,6 @@ A, B = b"h\x00\x00a", b"h\x00\x00b"
 def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
     async def run() -> None:
         store = await open_store(None, Config(), SystemClock(), Inline())
-        store.host.gate.version = ClusterVersion.V0_4
         store.services.leaders.compute = lambda change, draft: change(draft)
         try:
             await test(store)

@@ -20,6 +20,7 @@ from shardforge.ids import META_SHARD, NodeId
 from shardforge.node.keyring import configured_key
 from shardforge.node.membership.discovery import JOIN_SECONDS
 from shardforge.node.membership.join import PAUSE_SECONDS, Admission, join
+from shardforge.node.membership.outdated import check_may_join, check_may_skip_versions
 from shardforge.node.reports import AddressBook
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.storage.damage import DamageError
@@ -77,6 +78,14 @@ class LocalIdentity:
         """The cluster's version as the node's disk has it. A node in memory that has joined learns it from its book."""
         return VersionState.at(NEWEST if founder else OLDEST) if self.directory is None else self.directory.version
 
+    async def update_format(self, network: PeerNetwork) -> None:
+        """Give an outdated data directory the newest format. Raises StorageError if it has to stay as it is."""
+        directory = self.directory
+        if directory is not None and directory.is_outdated:
+            await check_may_skip_versions(directory, network, holds_version=self._config.cluster.hold_version)
+            directory.write_version(directory.version)
+            log.info("the data directory has cluster version %s now, and older releases refuse it", NEWEST.label)
+
     def stored_address(self) -> str:
         """The address that the others last had of this node, or ""."""
         known = None if self.directory is None else self.directory.identity
@@ -121,6 +130,7 @@ class LocalIdentity:
     async def join(self, network: PeerNetwork, members: Sequence[str], address: str, run: str) -> NodeIdentity:
         """Join the cluster of these members. Raises DatabaseError."""
         admission = await self._admission(network, members, address, run)
+        check_may_join(admission)
         self.key = ClusterKey(admission.key.secret or self.key.secret, admission.key.required)
         self.id, self.book = admission.node, admission.book
         network.node, network.cluster_id = admission.node, admission.cluster_id

@@ -68,6 +68,11 @@ def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[b
 
 def check_versions(mine: Hello, theirs: Hello) -> None:
     """Raise NetworkError 08P01 when the two have no version of the protocol in common."""
+    if theirs.highest < LOWEST_VERSION and not theirs.cluster_id:  # a command, or a node that wants to join
+        raise NetworkError(
+            f"this program's release is too old for the node that it has called: install release {NEWEST.label}",
+            "08P01",
+        )
     if LOWEST_VERSION <= theirs.highest < mine.lowest:
         version = ClusterVersion(mine.lowest).label
         raise NetworkError(

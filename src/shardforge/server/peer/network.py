@@ -226,6 +226,12 @@ class PeerNetwork:
         finally:
             peer.close()
 
+    async def hello_of(self, address: str) -> Hello:
+        """How the node at an address introduces itself, whichever release it runs. Raises DatabaseError."""
+        dialled = await self._dialled(address, NodeId(0), Hello("", self.node, lowest=1), "")
+        dialled.handshake.transport.abort()
+        return dialled.hello
+
     # ---- metrics ---------------------------------------------------------------------------------
 
     @property

@@ -150,7 +150,7 @@ class IntentsOn(TxnCall["Intents"], frozen=True, tag=22):
 
     keys: Sequence[bytes]
     lock_epoch: Timestamp | None = None
-    """With it, a key need not have an intent. It is new in version 0.4."""
+    """With it, a key need not have an intent."""
 
 
 class Intents(Answer, frozen=True, tag=105):
@@ -316,7 +316,7 @@ class Granted(Answer, frozen=True, tag=110):
 
 
 class LockNext(TxnCall["NextLocked"], frozen=True, tag=24):
-    """Allocates a sequence's next value, and locks the key of the new row that gets it. It is new in version 0.4."""
+    """Allocates a sequence's next value, and locks the key of the new row that gets it."""
 
     step: int
     serial: bytes
@@ -332,7 +332,7 @@ class NextLocked(Answer, frozen=True, tag=114):
 
 
 class LockSpans(TxnCall[Done], frozen=True, tag=25):
-    """Names all of a transaction's locks on spans, and where all its intents lie. It is new in version 0.4."""
+    """Names all of a transaction's locks on spans, and where all its intents lie."""
 
     step: int
     locks: Sequence[SpanLock]
@@ -377,7 +377,7 @@ class Prewrite(TxnCall["Done | Prewritten"], frozen=True, tag=12):
     floor: Timestamp = Timestamp(0)
     """The commit timestamp will be above it."""
     allocates: bool = False
-    """Whether it wants `Prewritten`, which is new in version 0.4."""
+    """Whether it wants `Prewritten`."""
 
 
 class Prewritten(Answer, frozen=True, tag=125):
@@ -452,7 +452,7 @@ class ForgetRecords(Call[Done], frozen=True, tag=19):
     records: Sequence[tuple[TxnId, bytes]]
 
 
-# ---- lone changes, which are new in version 0.4 ---------------------------------------------------
+# ---- lone changes ---------------------------------------------------------------------------------
 
 
 class ChangeRow(TxnCall["ChangeAnswer"], frozen=True, tag=60):
@@ -512,7 +512,7 @@ class Stream(TxnCall[Granted], frozen=True, tag=20):
     writes: Sequence[KeyValue]
     loaded: Sequence[bytes] = ()
     retracted: Sequence[bytes] = ()
-    """Keys whose intents go, for ROLLBACK TO. It is new in version 0.4."""
+    """Keys whose intents go, for ROLLBACK TO."""
 
 
 class UndoPrewrite(TxnCall[Done], frozen=True, tag=52):

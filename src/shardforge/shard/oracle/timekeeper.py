@@ -34,7 +34,6 @@ from shardforge.shard.oracle.clocks import (
 from shardforge.shard.oracle.cluster_time import JUMP_US, base_of
 from shardforge.shard.oracle.timeline import SLOWNESS
 from shardforge.shard.oracle.timestamps import WINDOW_US
-from shardforge.versions import ClusterVersion
 
 ROUND_SECONDS: Final = 1.0
 AGAIN_SECONDS: Final = 0.02
@@ -65,7 +64,7 @@ class ClockAnswer(msgspec.Struct, frozen=True, array_like=True):
     steady: bool
 
 
-READ_CLOCK: Final = Method("clock", ClockQuestion, ClockAnswer, 1.0, since=ClusterVersion.V0_4)
+READ_CLOCK: Final = Method("clock", ClockQuestion, ClockAnswer, 1.0)
 
 
 class _Heard(NamedTuple):
@@ -144,10 +143,8 @@ class Timekeeper:
     async def _compare(self, state: ControllerState) -> float:
         """Make one round, and return the seconds until the next."""
         here, members = self._host.node, state.meta.members
-        voters, others = [here], []
-        if self._host.gate.allows(READ_CLOCK.since):
-            voters = [NodeId(node) for node in members.voters]
-            others = sorted({*self._nodes(), *voters} - {here})
+        voters = [NodeId(node) for node in members.voters]
+        others = sorted({*self._nodes(), *voters} - {here})
         jurors = {here, *voters, *(node for node in others if node in members.learners)}
         heard: dict[NodeId, _Heard] = {}
         verdicts, self._verdicts = self._verdicts, {}

@@ -22,7 +22,6 @@ from shardforge.sim.clients import Client, rows_of
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.session.replication import pgoutput
 from shardforge.sql.session.session import Session
-from shardforge.versions import ClusterVersion
 
 ACCOUNTS = 6
 MIRROR = "mirror"
@@ -139,7 +138,7 @@ class SlotReader(_Published):
             await session.execute("SELECT pg_create_logical_replication_slot('reader', 'pgoutput')")
 
     async def _announce(self, name: int, session: Session) -> None:
-        if name % 3 == 0 and session.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
+        if name % 3 == 0:
             self._announced.add(name)
             await session.execute(f"INSERT INTO sent_events VALUES ({name})")
             if _has_messages(name):

@@ -25,7 +25,6 @@ class Settings(msgspec.Struct):
     bytea_output: str
     client_encoding: str
     transaction_us: int | None
-    only_finite_intervals: bool = False
 
 
 class TextFormat(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
 """The keys and the encoding of descriptors in the meta shard.
 
-    s catalog <kind> <database> <id>                     a descriptor: tag, database, then msgpack
+    s catalog <kind> <database> <id>                     a descriptor: mark, tag, database, then msgpack
     s catalogname <class> <database> <schema> <name>     the oid that holds a name (uniqueness among writers)
     s counter <name>                                     the oid allocator, and the position of the log
     s cataloglog <slot>                                  the changes of one commit (`sharing.journal`)
@@ -10,7 +10,8 @@
     s dropped <storage id>                               stored rows that nothing names any more
 
 Fields are msgpack maps by name, so a field added later, with a default, reads from older rows.
-A descriptor with a new feature has a mark before its tag. Older releases refuse such a row, and so a backup with it.
+Releases before 0.4.0 would misread newer fields. The mark makes them refuse the row, and so a backup that has it.
+Rows of earlier releases may lack the mark.
 """
 
 from __future__ import annotations
@@ -38,7 +39,6 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import as_it_was
-from shardforge.sql.catalog.sharing.new_features import new_feature
 from shardforge.sql.catalog.snapshot import Descriptor
 
 _TAGS: Final[dict[type, bytes]] = {
@@ -168,13 +168,7 @@ def decode_int(data: bytes) -> int:
 
 def encode_row(database_id: int, descriptor: Descriptor) -> bytes:
     """The stored form of a descriptor; `database_id` is 0 for databases and roles."""
-    mark = _NEEDS_0_4 if new_feature(descriptor) else b""
-    return mark + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
-
-
-def is_marked(data: bytes) -> bool:
-    """Whether the previous release refuses a descriptor's row."""
-    return data.startswith(_NEEDS_0_4)
+    return _NEEDS_0_4 + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
 
 
 def decode_row(data: bytes) -> tuple[int, Descriptor]:

@@ -121,7 +121,7 @@ def _united(grants: Iterable[Grant], roles: Set[int]) -> set[str]:
     return {letter for grant in grants if not grant.grantee or grant.grantee in roles for letter in grant.rights}
 
 
-def grants_in(descriptor: Descriptor) -> list[Grant]:
+def _grants_in(descriptor: Descriptor) -> list[Grant]:
     """All stored grants of an object, with those of its columns and its default privileges."""
     if isinstance(descriptor, Role | Extension | NamedObject):
         return []
@@ -137,7 +137,7 @@ def roles_named(descriptor: Descriptor) -> set[int]:
     """The roles on which an object relies."""
     if isinstance(descriptor, Role):
         return {*descriptor.member_of, *descriptor.admin_of}
-    roles = {descriptor.owner, *(grant.grantee for grant in grants_in(descriptor))}
+    roles = {descriptor.owner, *(grant.grantee for grant in _grants_in(descriptor))}
     if isinstance(descriptor, Routine):
         roles |= {operator.owner for operator in descriptor.operators}
     elif isinstance(descriptor, Table):

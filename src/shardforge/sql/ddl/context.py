@@ -35,7 +35,6 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration
 from shardforge.sql.catalog.object_names import WORDS, dictionaries_of
 from shardforge.sql.catalog.privileges import Access
-from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.snapshot import (
     KIND_OF,
     CatalogSnapshot,
@@ -50,7 +49,6 @@ from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.types.base import TypeSettings
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
-from shardforge.versions import ClusterVersion, VersionGate
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -226,16 +224,6 @@ class Ddl:
             raise QueryError(f'role "{name}" does not exist', "42704")
         return role
 
-    @property
-    def gate(self) -> VersionGate:
-        """The cluster's version."""
-        return self.store.coordinator.client.host.gate
-
-    @property
-    def records_orders(self) -> bool:
-        """Whether all nodes know the orders of texts that definitions record."""
-        return self.gate.allows(ClusterVersion.V0_4)
-
     def notice(self, message: str, sqlstate: str = "00000", *, detail: str = "") -> None:
         """A NOTICE to the client."""
         self.ctx.notice("NOTICE", sqlstate, message, detail=detail)
@@ -384,7 +372,7 @@ class Ddl:
         """Write the changes into the transaction and let the session see them.
 
         Raises: 42P07 (or its kin) when a concurrent transaction took a name first, 42704 when it dropped a type,
-        OutdatedError when it changed one of the objects or dropped what they name, 42501, 55000 amid an upgrade.
+        OutdatedError when it changed one of the objects or dropped what they name, 42501.
         """
         changes = tuple(changes)
         await self._exclude_others(changes)
@@ -398,8 +386,6 @@ class Ddl:
             key = codec.descriptor_key(change.kind, change.database_id, change.id)
             old = self.current(change)
             new = change.descriptor
-            if new is not None:
-                require_version(self.gate, new)
             writes[key] = None if new is None else codec.encode_row(change.database_id, new)
             before = set() if old is None else set(names_of(change.database_id, old))
             after = set() if new is None else set(names_of(change.database_id, new))

@@ -13,7 +13,6 @@ from shardforge.sql.catalog.copied_pairs import Keys
 from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.numbers import Numbers, lasting, renumber
-from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor
 from shardforge.sql.catalog.stored_rows import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -42,7 +41,6 @@ async def copy_database(ddl: Ddl, template: Database, database: Database) -> Non
     changes = []
     for one in found:
         new = numbers.descriptor(one)
-        require_version(ddl.gate, new)
         changes.append(Change(KIND_OF[type(new)], database.id, new.id, new))
         if isinstance(one, Table) and isinstance(new, Table):
             await _copy_rows(ddl, one, new, numbers)

@@ -44,8 +44,6 @@ def with_locale(ddl: Ddl, database: Database, template: Database, given: Mapping
             "22023",
             hint="Use the same collation as in the template database, or use template0 as template.",
         )
-    if not order and not ddl.records_orders:  # older nodes know byte order by one name
-        collate = "C"
     return replace(database, collate=collate, ctype=ctype, provider=provider, locale=locale, text_order=order)
 
 

@@ -24,7 +24,6 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
-from shardforge.sql.catalog.sharing.new_features import ORDERED_EXPRESSION, too_early
 from shardforge.sql.catalog.typenames import routines_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.routines.validation import inlined
@@ -65,11 +64,7 @@ def rewritten(ddl: Ddl, old: Table, new: Table, text: str, change: Change | None
 
 
 def _bind_node(ddl: Ddl, table: Table, node: Node, clause: str) -> tree.Expression:
-    made = environment(ddl, keep_conversions=True)
-    is_new = clause != "check" and not ddl.records_orders  # older nodes would compare bytes
-    if is_new and walk.has(bind_table_expression(node, table, made, clause), tree.CollationKey):
-        raise too_early(table, ORDERED_EXPRESSION)
-    return bind_table_expression(node, table, made, clause, as_text=True)
+    return bind_table_expression(node, table, environment(ddl, keep_conversions=True), clause, as_text=True)
 
 
 def check(ddl: Ddl, table: Table, node: Node) -> tuple[str, set[int]]:

@@ -13,7 +13,6 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Extension, Schema, View
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
-from shardforge.sql.catalog.sharing.new_features import FORMER_EXTENSIONS, SINCE
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
@@ -25,6 +24,8 @@ from shardforge.sql.parse import parse
 from shardforge.sql.parse.options import options_by_name
 
 BUILT_IN: Final = "plpgsql"
+_FORMER_VERSIONS: Final = {"vector": "0.5.1"}
+"""The versions that extensions had in earlier releases. Scripts and dumps may still name them."""
 _DOMAINS: Final = {
     "earthdistance": """
         CREATE DOMAIN {0}.earth AS {1}.cube
@@ -49,12 +50,10 @@ def _options(node: Node) -> dict[str, Node]:
     return options_by_name(node.get("options", []), ("schema", "new_version", "cascade"))
 
 
-def _version(ddl: Ddl, name: str, options: dict[str, Node]) -> str:
+def _version(name: str, options: dict[str, Node]) -> str:
     newest = pgdata.extensions()[name].version
-    former = FORMER_EXTENSIONS.get(name, newest)
-    default = newest if ddl.gate.allows(SINCE) else former
-    wanted: str = options.get("new_version", {}).get("String", {}).get("sval", default)
-    if wanted not in (newest, former):
+    wanted: str = options.get("new_version", {}).get("String", {}).get("sval", newest)
+    if wanted not in (newest, _FORMER_VERSIONS.get(name)):
         raise QueryError(
             f'extension "{name}" has no installation script nor update path for version "{wanted}"', "22023"
         )
@@ -77,7 +76,7 @@ async def create_extension(ddl: Ddl, node: Node) -> str:
             hint=f"Available are {', '.join(sorted(pgdata.extensions()))}.",
         )
     options = _options(node)
-    version = _version(ddl, name, options)
+    version = _version(name, options)
     for required in known.requires:
         if ddl.catalog.extensions.named(required) is None:
             if "cascade" not in options:
@@ -129,7 +128,7 @@ def find_extension(ddl: Ddl, name: str) -> Extension:
 async def alter_extension(ddl: Ddl, node: Node) -> str:
     """ALTER EXTENSION ... UPDATE. Only the number changes, because a database always has the newest objects."""
     found = find_extension(ddl, node["extname"])
-    version = _version(ddl, found.name, _options(node))
+    version = _version(found.name, _options(node))
     if version != found.version:
         found = await ddl.lock_type(found, TableLockMode.ACCESS_EXCLUSIVE)
         await ddl.put(replace(found, version=version))

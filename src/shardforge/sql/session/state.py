@@ -85,7 +85,6 @@ class SessionState(Process):
         self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
         self._gaps = GapNotices(instance, settings, self._current_catalog, self.notice)
         settings.tell_version(instance.catalog.current(database).database.postgresql_version)
-        settings.gate = self.coordinator.client.host.gate
         settings.catalog_now = self.catalog_functions
         settings.follows = instance.is_stale and not instance.standby
 

@@ -19,7 +19,6 @@ from shardforge.storage.spill import SpillSpace
 from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.hidden import HiddenWrites
 from shardforge.txn.undo_log import UndoLog
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -35,7 +34,7 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
     Raises as `Streamed.add`, and as a temporary file does.
     """
     undo, space = None if everything else transaction.writes.undo, coordinator.memory.spill
-    if undo is not None and (space.lacks_space() or not coordinator.client.host.gate.allows(ClusterVersion.V0_4)):
+    if undo is not None and space.lacks_space():
         return
     writes: list[KeyValue] = Pile()
     for some in transaction.writes.values.parts():

@@ -340,6 +340,13 @@ async def test_a_node_of_an_earlier_release_is_told_how_to_upgrade(loop: str) ->
         assert "stop all nodes" in error.message
 
 
+async def test_a_command_or_a_newcomer_of_an_earlier_release_is_told_what_to_install(loop: str) -> None:
+    async with members(1) as [one]:
+        error = await failure_of(dial(one.address, 0, codec.Hello("", 0, OLDEST - 1, OLDEST - 1), None, ""))
+        assert error.sqlstate == "08P01"
+        assert f"too old for the node that it has called: install release {NEWEST.label}" in error.message
+
+
 async def test_after_a_raise_the_previous_release_is_refused_as_a_member_but_not_as_a_command(loop: str) -> None:
     async with members(1) as [one]:
         member, command = codec.Hello(one.network.cluster_id, 2, OLDEST, OLDEST), codec.Hello("", 0, OLDEST, OLDEST)

@@ -3,17 +3,29 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from shardforge.node import Node
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.snapshot import Change
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
 
 
+def as_an_older_release_stores(change: Change) -> Change:
+    """Releases up to 0.3.0 recorded no order of texts in a table or in its indexes."""
+    table = change.descriptor
+    if not isinstance(table, Table):
+        return change
+    indexes = [replace(one, columns=tuple(replace(part, order="") for part in one.columns)) for one in table.indexes]
+    return change._replace(descriptor=replace(table, text_order=None, indexes=tuple(indexes)))
+
+
 async def before_the_upgrade(node: Node, *statements: str) -> Session:
-    session = session_of(node)
+    session, apply = session_of(node), Ddl.apply
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Ddl, "records_orders", False)
+        patch.setattr(Ddl, "apply", lambda ddl, changes: apply(ddl, map(as_an_older_release_stores, changes)))
         for sql in statements:
             await run(session, sql)
     return session

@@ -12,7 +12,6 @@ import pytest
 
 from shardforge.sql.session.replication import decoder, functions, pgoutput
 from shardforge.txn.feeds import feed
-from shardforge.versions import ClusterVersion
 from tests.pairs import pair
 from tests.unit.sql.replication.mirrors import eventually
 from tests.unit.sql.replication.streams import CREATE, sent
@@ -192,7 +191,7 @@ async def test_at_each_message_a_consumer_has_the_rows_that_its_writer_saw():
         assert copies == seen
 
 
-async def test_a_message_outside_transactions_is_at_its_position_in_its_own_database(monkeypatch):
+async def test_a_message_outside_transactions_is_at_its_position_in_its_own_database():
     async with published() as (both, client):
         await client.execute("CREATE DATABASE other")
         await (await both.connect(database="other")).execute(emit("foreign", "false"))
@@ -203,8 +202,6 @@ async def test_a_message_outside_transactions_is_at_its_position_in_its_own_data
             (row,) = await read(client, "get", enough=1)
             assert (row["lsn"], row["xid"]) == (position, 0)
             assert row["data"] == b"M\0" + position.to_bytes(8) + b"note\0\0\0\0\1x"
-        monkeypatch.setattr(both.other.host.gate, "allows", lambda since: since < ClusterVersion.V0_4)
-        assert await state_of(client, emit("early")) == "55000"
 
 
 async def test_a_monitor_finds_the_checkpoint_and_the_statistics_of_a_slot():

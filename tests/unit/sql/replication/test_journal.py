@@ -12,7 +12,6 @@ import pytest
 from shardforge.sql.catalog.replication import journal
 from shardforge.sql.session.replication import pgoutput
 from shardforge.storage import mvcc
-from shardforge.versions import ClusterVersion
 from tests.inprocess import MEMORY, running_node
 from tests.unit.sql.replication.streams import CREATE, sent
 
@@ -157,15 +156,12 @@ async def test_a_statement_that_was_prepared_before_the_publication_has_its_step
         assert await made.told() == ["I 1, D [1]"]
 
 
-async def test_nothing_is_stored_for_other_tables_for_single_changes_and_before_the_version_has_it(monkeypatch):
+async def test_nothing_is_stored_for_other_tables_and_for_single_changes():
     churn = "INSERT INTO {0} VALUES (1); UPDATE {0} SET id = 2; DELETE FROM {0}"
     async with source(f"{TABLE}; CREATE TABLE other (id int PRIMARY KEY)") as made:
         await made.run(churn.format("other"))
         for text in ("INSERT INTO t VALUES (1, 'a')", "UPDATE t SET n = 1, id = id, v = v", "DELETE FROM t"):
             await made.run(text)
-        with monkeypatch.context() as old:
-            old.setattr(made.node.host.gate, "allows", lambda since: since < ClusterVersion.V0_4)
-            await made.run(churn.format("t"))
         assert made.pieces() == 0
         await made.run(churn.format("t"))
         assert made.pieces() == 2

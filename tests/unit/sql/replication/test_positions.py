@@ -13,7 +13,6 @@ from shardforge.sql.catalog.replication.row_positions import ROOM, SPARE, Positi
 from shardforge.sql.catalog.replication.slots import Slot, decode_slot
 from shardforge.sql.session.replication import decoder, pgoutput
 from shardforge.txn.feeds import feed
-from shardforge.versions import ClusterVersion
 from tests.pairs import pair
 from tests.unit.sql.replication.streams import CREATE, replicating, sent, start
 
@@ -88,7 +87,7 @@ async def test_a_consumer_that_confirms_a_row_gets_its_transaction_again_with_th
         assert await sent(here, client, position=third.end - 1) == [third]  # release 0.3.0 gave its rows this position
 
 
-@pytest.mark.parametrize("case", ["plain", "no room", "amid an upgrade"])
+@pytest.mark.parametrize("case", ["plain", "no room"])
 async def test_restart_lsn_is_not_above_a_row_that_is_still_to_be_confirmed(monkeypatch, case):
     async with pair() as both:
         client = await both.connect()
@@ -99,13 +98,10 @@ async def test_restart_lsn_is_not_above_a_row_that_is_still_to_be_confirmed(monk
         if case == "no room":
             take = Positions.take
             monkeypatch.setattr(Positions, "take", lambda self, commit, _: take(self, commit, 2 * ROOM))
-        if case == "amid an upgrade":
-            monkeypatch.setattr(both.other.host.gate, "allows", lambda since: since < ClusterVersion.V0_4)
         first, second = await sent(both.port, client)
         await sent(both.port, client, confirm=first.end)
         assert (second.positions[0] < SPARE) == (case == "no room")
-        shown = "confirmed_flush_lsn" if case == "amid an upgrade" else "restart_lsn"  # as a node of 0.3.0 does
-        assert await client.fetchval(f"SELECT {shown} FROM pg_replication_slots") <= second.positions[0]
+        assert await client.fetchval("SELECT restart_lsn FROM pg_replication_slots") <= second.positions[0]
         assert await sent(both.port, client) == [second]
 
 

@@ -1,4 +1,4 @@
-"""Infinite intervals in all protocols, and during an upgrade. Their arithmetic is in golden/routines/postgresql_18."""
+"""Infinite intervals in all protocols and statements. Their arithmetic is in golden/routines/postgresql_18."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ import asyncpg
 import pytest
 
 from shardforge.client import connect_async
-from shardforge.versions import VersionGate
-from tests.inprocess import failure, run, running_node, session_of
+from tests.inprocess import run, running_node, session_of
 
 
 async def test_they_pass_through_every_format_of_copy_and_through_grpc() -> None:
@@ -30,23 +29,21 @@ async def test_they_pass_through_every_format_of_copy_and_through_grpc() -> None
 
 
 @pytest.mark.parametrize(
-    "statement",
+    ("statement", "table", "column"),
     [
-        "CREATE VIEW v AS SELECT interval 'infinity'",
-        "INSERT INTO t (i) VALUES ('-infinity')",
-        "UPDATE t SET i = until - now() WHERE id = 1",
-        "UPDATE t SET many = ARRAY[age(until)]",
-        "CREATE TABLE u AS SELECT age(until) FROM t",
-        "ALTER TABLE t ALTER until TYPE interval USING age(until)",
-        "ALTER TABLE t ADD d interval DEFAULT age(timestamp 'infinity')",
+        ("CREATE VIEW v AS SELECT interval 'infinity'", "v", "v.interval"),
+        ("INSERT INTO t (i) VALUES ('-infinity')", "t", "i"),
+        ("UPDATE t SET i = until - now() WHERE id = 1", "t", "i"),
+        ("UPDATE t SET many = ARRAY[age(until)]", "t", "many[1]"),
+        ("CREATE TABLE u AS SELECT age(until) FROM t", "u", "age"),
+        ("ALTER TABLE t ALTER until TYPE interval USING age(until)", "t", "until"),
+        ("ALTER TABLE t ADD d interval DEFAULT age(timestamp 'infinity')", "t", "d"),
     ],
 )
-async def test_none_is_stored_while_a_node_of_0_3_may_read_it(statement: str) -> None:
+async def test_a_statement_stores_one(statement: str, table: str, column: str) -> None:
     async with running_node() as node:
-        early, late = session_of(node), session_of(node)
-        assert early.settings.gate is node.peering.gate
-        early.settings.gate = VersionGate()
-        await run(early, "CREATE TABLE t (id serial PRIMARY KEY, until timestamptz, i interval, many interval[])")
-        await run(early, "INSERT INTO t (until, i) VALUES ('infinity', '1 day')")
-        assert (await failure(early, statement)).sqlstate == "55000"
-        await run(late, statement)
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (id serial PRIMARY KEY, until timestamptz, i interval, many interval[])")
+        await run(session, "INSERT INTO t (until, i) VALUES ('infinity', '1 day')")
+        await run(session, statement)
+        assert await run(session, f"SELECT bool_or(NOT isfinite({column})) FROM {table}") == [(True,)]

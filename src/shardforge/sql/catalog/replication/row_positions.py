@@ -32,14 +32,14 @@ def _numbering(slot: Slot) -> Numbering:
     return slot.numbering or Numbering(Timestamp(0), slot.kept + 1)
 
 
-def lowest_row(kept: Timestamp, numbering: Numbering) -> int:
+def _lowest_row(kept: Timestamp, numbering: Numbering) -> int:
     """No row of a later transaction has a lower position, unless it is a spare one."""
     return max(numbering.next_row, kept - ROOM)
 
 
 def restart_position(slot: Slot) -> int:
     """`restart_lsn`. Debezium refuses to start if that is above the position of the last row that it has had."""
-    return 1 if slot.spare_until > slot.kept else min(slot.confirmed, lowest_row(slot.kept, _numbering(slot)))
+    return 1 if slot.spare_until > slot.kept else min(slot.confirmed, _lowest_row(slot.kept, _numbering(slot)))
 
 
 def advanced(slot: Slot, position: Timestamp) -> Slot:

@@ -50,7 +50,7 @@ class Slot(msgspec.Struct, frozen=True):
     lost: str = ""
     """Why the slot was given up."""
     numbering: Numbering | None = None
-    """The count at `kept`; None: it begins there. Nodes of 0.3.0 drop this field and those below."""
+    """The count at `kept`; None: it begins there."""
     spare_until: Timestamp = Timestamp(0)
     """The last transaction that was sent with spare positions."""
     peeked: Numbering | None = None

@@ -29,7 +29,6 @@ from shardforge.sql.catalog.sharing.reserves import MOST_AHEAD, Reserve, update_
 from shardforge.sql.catalog.tablelocks import TableLocks
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.row_locks import Serial
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.store import Store
@@ -154,9 +153,7 @@ class SequenceStore:
         spare = spares.by_storage.get(sequence.storage_id)
         if spare is not None and (spare.count or spare.statement_us == statement_us):
             return False  # a loop allocates many values at once
-        services = self._store.services
-        remote = shard.local is None and shard.node == services.controller
-        return remote and services.host.gate.allows(ClusterVersion.V0_4)
+        return shard.local is None and shard.node == self._store.services.controller
 
     async def allocate_with_locks(
         self,

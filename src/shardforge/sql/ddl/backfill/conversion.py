@@ -25,7 +25,6 @@ from shardforge.sql.ddl.backfill.by_rows import (
 from shardforge.sql.ddl.backfill.by_workers import copy_by_files
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.execute.constraints.finite_intervals import require_finite
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, row_codec
 from shardforge.txn.coordinator import Transaction
 
@@ -59,7 +58,6 @@ class Conversion:
         texts += [index.predicate or "" for index in new.indexes]
         self._runs_owners_code = ddl.owner != new.owner and any(map(routines_named, texts))
         self._context = ddl.ctx.execution
-        self._only_finite = ddl.ctx.execution.eval.settings.only_finite_intervals and not self.is_plain
         self._functions = [column or _no_value for column in columns]
         self._key_places = [rows.position[attnum] for attnum in rows.key_columns]
         used = {*self._key_places, *(rows.position[a] for a in rows.primary.shard_key)}
@@ -71,8 +69,6 @@ class Conversion:
     async def row(self, source: Row) -> Row:
         """The new row. Raises: 23502, and what its expressions raise."""
         row = tuple([function(source) for function in self._functions])
-        if self._only_finite:
-            require_finite(row)
         at = self.numbered
         if at >= 0:
             number = await self._ddl.store.row_numbers.rowid(self.new.storage_id)

@@ -41,7 +41,6 @@ from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
 from shardforge.sql.ddl.views.query import DependentViews
-from shardforge.sql.execute.constraints.finite_intervals import require_finite
 from shardforge.sql.stored.expressions import is_volatile
 from shardforge.sql.stored.not_nulls import parents_of
 from shardforge.sql.types.base import STORED_TEXT
@@ -114,8 +113,6 @@ async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefiniti
         if column.not_null and await has_rows(ddl, old):
             raise contains_nulls(ddl, new, column.name)
         return await _put(ddl, new)
-    if ddl.ctx.execution.eval.settings.only_finite_intervals:
-        require_finite(missing)
     text = output_function(column.type_oid, STORED_TEXT)(missing)
     return await _put(ddl, build.replace_column(new, replace(column, missing=text)))
 

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.ddl import expressions
@@ -26,7 +25,7 @@ def with_order(ddl: Ddl, table: Table, part: IndexColumn, method: str = "btree")
     """A column of an index, with the keys that new entries have."""
     collation = part.collation or collation_below(table, part)
     is_loose = method in ("btree", "hash") and part.expression is None and is_nondeterministic(collation)
-    order = order_of_part(ddl, table, part) if method in ("btree", "brin") and ddl.records_orders else ""
+    order = order_of_part(ddl, table, part) if method in ("btree", "brin") else ""
     return replace(part, sort_keys=recorded(order_of(collation)) if is_loose else "", order=recorded(order))
 
 
@@ -38,27 +37,20 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> tuple[IndexColumn, ...]:
 def first_text_order(ddl: Ddl, collations: Iterable[str]) -> str | None:
     """The `text_order` of a new table whose columns have these collations."""
     default = ddl.catalog.database.text_order
-    return default if default or (any(map(order_of, collations)) and ddl.records_orders) else None
+    return default if default or any(map(order_of, collations)) else None
 
 
 def with_text_order(ddl: Ddl, before: Table, after: Table) -> Table:
     """A table after a new definition. It gets a `text_order` when that first matters, unless it did before."""
-    if after.text_order is not None or not ddl.records_orders:
+    if after.text_order is not None:
         return after
-    is_needed = _matters(ddl, after) or _compares(ddl, after)
-    return replace(after, text_order="") if is_needed and not _matters(ddl, before) else after
+    return replace(after, text_order="") if _matters(ddl, after) and not _matters(ddl, before) else after
 
 
 def _matters(ddl: Ddl, table: Table) -> bool:
     """Whether a stored expression would mean something else with a `text_order`."""
     other = replace(table, text_order="")
     return any(expressions.bind(ddl, table, text) != expressions.bind(ddl, other, text) for text in _collated(table))
-
-
-def _compares(ddl: Ddl, table: Table) -> bool:
-    """Whether more than a CHECK compares by a language. Release 0.3.0 must refuse a backup of such a table."""
-    texts = _collated(replace(table, checks=()))
-    return any(walk.has(expressions.bind(ddl, table, text), tree.CollationKey) for text in texts)
 
 
 def _collated(table: Table) -> list[str]:

@@ -49,7 +49,7 @@ async def create_collation(ddl: Ddl, node: Node) -> str:
         made = _described({name: option_text(value) for name, value in given.items()})
     version = _version(made)
     made = replace(made, library=made.library or version)
-    if made.provider == "c" and ddl.records_orders:
+    if made.provider == "c":
         made = replace(made, order=libc_order(made.locale or "C") or "")
         if made.order.startswith(FOR_LIBC):
             ddl.notice(f"locale \"{made.locale}\" has ICU's order here, which may differ from the C library's")

@@ -12,7 +12,6 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Column, Index, Table
 from shardforge.sql.catalog.keyspace import column_of
-from shardforge.sql.execute.constraints.finite_intervals import may_hold_intervals, require_finite
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.expressions import compile_expression
@@ -91,7 +90,6 @@ class RowRules:
             for column in table.columns
             if column.not_null and not column.virtual and column.id in writer.position
         ]
-        self.has_intervals = any(may_hold_intervals(column.type_oid) for column in table.columns)
         self.not_null_offsets = [offset for offset, _ in self._not_null]
         self._checks = [
             (name, compile_expression(condition, writer.layout)) for name, condition in sorted(change.checks)
@@ -144,8 +142,6 @@ class RowRules:
         for column, value in self._virtual_not_null:
             if value(row, ctx) is None:
                 raise self._null(column, row, ctx)
-        if self.has_intervals and ctx.eval.settings.only_finite_intervals:
-            require_finite(row)
         for name, check in self._checks:
             if check(row, ctx) is False:
                 raise self._failed(name, row, ctx)

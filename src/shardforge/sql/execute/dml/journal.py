@@ -18,7 +18,6 @@ from shardforge.sql.execute.context import PORTION_ROWS, Account, Row, Run, port
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.txn.coordinator import Transaction
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Changed
@@ -149,5 +148,5 @@ class Journal:
         return Step(self._storage, old, new, change.key in changed, late=run.transaction.has_emitted)
 
     def _write(self, steps: Sequence[Step], run: Run) -> None:
-        if steps and run.exec.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
+        if steps:
             write_entries(run.transaction, self._database, steps)

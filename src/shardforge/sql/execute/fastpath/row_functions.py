@@ -32,7 +32,7 @@ def update_function(statement: tree.Update, scan: nodes.TableScan, target: Targe
     writer, rules = target.writer, target.rules
     assigned, values = zip(*statement.assignments, strict=True) if statement.assignments else ((), ())
     returned = () if statement.returning is None else statement.returning_expressions
-    is_whole = has_entries or rules.looks_at_values or rules.has_intervals
+    is_whole = has_entries or rules.looks_at_values
     used = references(values) | references(returned)
     kept = set(writer.attnums).difference(assigned)
     used.update([statement.old[attnum] for attnum in kept if statement.row.get(attnum) in used])

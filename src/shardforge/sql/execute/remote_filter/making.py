@@ -36,7 +36,6 @@ from shardforge.sql.types.collation.orders import recorded
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.valuecodec import fixed, variable
-from shardforge.versions import ClusterVersion
 
 ITEMS_MAX: Final = 4_096
 """Elements of a list; a longer one is not sent."""
@@ -181,7 +180,7 @@ class _Terms:
         return terms.Relabel(self._term(expression.arg, depth), expression.type)
 
     def _key(self, expression: tree.CollationKey, depth: int) -> Term:
-        if expression.fields or not self._run.exec.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
+        if expression.fields:
             raise _UnfitError
         return terms.Key(self._term(expression.arg, depth), recorded(expression.order))
 

@@ -114,7 +114,7 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=11):
 
 
 class Key(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """The sort key of a value in a recorded order. It is sent from `ClusterVersion.V0_4` on."""
+    """The sort key of a value in a recorded order."""
 
     arg: Place
     order: str

@@ -11,7 +11,6 @@ from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry.statement_metrics import Identity, StatementMetrics, summed
-from shardforge.versions import ClusterVersion
 
 
 class Counted(NamedTuple):
@@ -79,5 +78,5 @@ async def _reset(instance: Instance, which: Identity) -> bool:
 
 _COUNTED: Final = Question("statements", NOTHING, Counted, _counted)
 _RESET: Final = Question("reset_statements", Identity, bool, _reset)
-_MISSES: Final = Question("plan_misses", NOTHING, list[tuple[Identity, dict[str, int]]], _misses, ClusterVersion.V0_4)
+_MISSES: Final = Question("plan_misses", NOTHING, list[tuple[Identity, dict[str, int]]], _misses)
 QUESTIONS: Final = (_COUNTED, _MISSES, _RESET)

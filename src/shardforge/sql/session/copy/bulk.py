@@ -440,7 +440,6 @@ def _sent(session: SessionState, into: Insertion, constants: dict[int, str], *, 
             settings.bytea_output,
             settings.client_encoding,
             settings.transaction_us,
-            settings.only_finite_intervals,
         ),
         enums,
     )

@@ -10,7 +10,7 @@ from contextlib import aclosing, closing
 from itertools import chain
 from typing import Final, TypeAlias
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import unsupported
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.replication.journal import Message
@@ -27,7 +27,6 @@ from shardforge.sql.session.transaction.savepoint import Savepoints
 from shardforge.storage.spill import SpillSpace
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
-from shardforge.versions import ClusterVersion
 
 Row: TypeAlias = tuple[int, int, bytes]
 """A position, the number of a transaction, and a message of pgoutput."""
@@ -103,12 +102,10 @@ class ReplicationFunctions:
         return iter(answer)
 
     async def emit(self, prefix: str, content: bytes, *, transactional: bool) -> Timestamp:
-        """Write a message for the slots of the database, and return a position. Raises: 25006, 53100, 55000."""
+        """Write a message for the slots of the database, and return a position. Raises: 25006, 53100."""
         session, coordinator = self._session, self._session.coordinator
         if session.stale is not None or (transactional and session.read_only):
             raise read_only.refusal("pg_logical_emit_message()", "" if session.stale is None else session.stale.hint)
-        if not coordinator.client.host.gate.allows(ClusterVersion.V0_4):
-            raise QueryError("a message cannot be emitted until the cluster's version is 0.4", "55000")
         coordinator.check_room()  # the journal consists of deletions, which a full disk lets pass
 
         async def write(transaction: Transaction) -> Transaction:

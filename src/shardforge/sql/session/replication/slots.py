@@ -20,7 +20,7 @@ from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.rpc.retry import Backoff, retry
 from shardforge.sql.catalog.replication import slots
-from shardforge.sql.catalog.replication.row_positions import Positions, advanced, lowest_row
+from shardforge.sql.catalog.replication.row_positions import Positions, advanced
 from shardforge.sql.catalog.replication.slots import (
     PLUGIN,
     SLOTS_MAX,
@@ -33,7 +33,6 @@ from shardforge.sql.catalog.replication.slots import (
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
-from shardforge.versions import ClusterVersion
 
 TICK_SECONDS: Final = 5.0
 """How often the controller looks at the slots, and a session at a slot that it waits for."""
@@ -132,9 +131,6 @@ class SessionSlots:
     async def confirm(self, name: str, confirmed: Timestamp, positions: Positions, decoded: Timestamp) -> Slot:
         """Move a slot on, whose changes were counted up to `decoded`. It never goes back. Raises: 55006, 55000."""
         kept, numbering = positions.restart(confirmed, decoded)
-        if not self._session.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
-            # Nodes of 0.3.0 show this as restart_lsn. They send only what follows `kept` all the same.
-            confirmed = Timestamp(min(confirmed, lowest_row(kept, numbering)))
 
         def moved(slot: Slot) -> Slot:
             spare_until = max(slot.spare_until, positions.spare_until)

@@ -21,7 +21,6 @@ from shardforge.sql.session.routing.requests import request_for
 from shardforge.sql.session.routing.route import Standing
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import Transaction
-from shardforge.versions import ClusterVersion
 
 WRITES_MAX: Final = 64
 """Each query looks through the writes of its transaction."""
@@ -32,7 +31,7 @@ def route_query(
 ) -> Parked | None:
     """The call for a query whose rows another process leads. None: it runs here."""
     coordinator, route = session.coordinator, prepared.route()
-    if session.overlay is not None or not coordinator.client.host.gate.allows(ClusterVersion.V0_4):
+    if session.overlay is not None:
         return None
     prefix = route.prefix(Parameters(context, params))
     if prefix is None:

@@ -47,4 +47,3 @@ class GuestSettings(_StandIn):
     def __init__(self, bound: Settings) -> None:
         self.timezone, self.datestyle, self.intervalstyle = bound.timezone, bound.datestyle, bound.intervalstyle
         self.user = bound.user
-        self.only_finite_intervals = False  # nothing is routed while an older node may be there

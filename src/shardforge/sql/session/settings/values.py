@@ -27,7 +27,6 @@ from shardforge.sql.session.settings.parameters import (
 )
 from shardforge.sql.session.settings.roles import IDENTITY, NO_ROLE, ROLE, SESSION, Identities
 from shardforge.txn.coordinator import Isolation
-from shardforge.versions import ClusterVersion, VersionGate
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.descriptors import Role
@@ -58,7 +57,6 @@ class Settings:
         """The names that `_undo` has behind the last mark."""
         self.catalog_now: Callable[[], Any] | None = None
         """Gives the session's CatalogFunctions."""
-        self.gate: VersionGate | None = None
         self.transaction_us: int | None = None
         """The transaction's start, in microseconds since 2000, which input such as 'today' reads."""
         self.follows = False
@@ -87,11 +85,6 @@ class Settings:
     def catalog(self) -> Any:
         """The session's CatalogFunctions as of now: names of objects and labels of enums are read and written by it."""
         return None if self.catalog_now is None else self.catalog_now()
-
-    @property
-    def only_finite_intervals(self) -> bool:
-        """Whether the cluster may have nodes that know no infinite intervals."""
-        return self.gate is not None and not self.gate.allows(ClusterVersion.V0_4)
 
     def _refresh(self) -> None:
         current = self._current

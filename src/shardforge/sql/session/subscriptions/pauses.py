@@ -16,7 +16,6 @@ from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
-from shardforge.versions import ClusterVersion
 
 LEASE_NS: Final = 10_000_000_000
 
@@ -31,14 +30,12 @@ async def _pause(instance: Instance, asked: tuple[int, int, int]) -> int:
     return max(attempts.paused_before, 0 if receiving is None else receiving.applied)
 
 
-PAUSE: Final = Question("pause_subscription", tuple[int, int, int], int, _pause, ClusterVersion.V0_4)
+PAUSE: Final = Question("pause_subscription", tuple[int, int, int], int, _pause)
 
 
 def _subscription(session: SessionState, name: str) -> int:
     if session.access is not None:
         raise QueryError("must be superuser to pause a subscription", "42501")
-    if not session.coordinator.client.host.gate.allows(ClusterVersion.V0_4):
-        raise QueryError("a subscription cannot pause until the cluster's version is 0.4", "55000")
     found = session.catalog.objects.named(Subscription, 0, name)
     if found is None:
         raise QueryError(f'subscription "{name}" does not exist', "42704")
@@ -46,7 +43,7 @@ def _subscription(session: SessionState, name: str) -> int:
 
 
 async def pause(session: SessionState, name: str, position: int) -> Literal["before", "at", "beyond"]:
-    """Hold back what commits at a position or later, and tell where the tables are. Raises: 42501, 42704, 55000."""
+    """Hold back what commits at a position or later, and tell where the tables are. Raises: 42501, 42704."""
     subscription = _subscription(session, name)
     reached = max(await PAUSE.ask_all(session.instance, (subscription, position, LEASE_NS)))
     copied = (await positions.subscribed_tables(session.coordinator, subscription)).values()
@@ -58,5 +55,5 @@ async def pause(session: SessionState, name: str, position: int) -> Literal["bef
 
 
 async def resume(session: SessionState, name: str) -> None:
-    """End a pause before its time. Raises: 42501, 42704, 55000."""
+    """End a pause before its time. Raises: 42501, 42704."""
     await PAUSE.ask_all(session.instance, (_subscription(session, name), 0, 0))

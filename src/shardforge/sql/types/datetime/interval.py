@@ -8,7 +8,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 
-from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, TypeSettings, plain, unpacker
 from shardforge.sql.types.datetime.interval_styles import STYLES
@@ -21,27 +20,15 @@ from shardforge.sql.types.datetime.interval_text import (
     interval_typmod_out,
     parse_interval,
 )
-from shardforge.sql.types.values import INFINITE_MONTHS, Interval
+from shardforge.sql.types.values import Interval
 
 _BINARY = struct.Struct(">qii")
 _unpack = unpacker(">qii")
 
 
-def too_early_for_infinity() -> QueryError:
-    """55000. A node of 0.3 would take an infinite interval for a finite one of 178 million years."""
-    hint = "Finish the upgrade of all nodes."
-    return QueryError("infinite intervals need cluster version 0.4", "55000", hint=hint)
-
-
-def _admitted(value: Interval, settings: TypeSettings) -> Interval:
-    if value.months in INFINITE_MONTHS and value.infinity and getattr(settings, "only_finite_intervals", False):
-        raise too_early_for_infinity()
-    return value
-
-
 def _reader(settings: TypeSettings, typmod: int = -1) -> Callable[[str], Interval]:
     fields, one_sign = typmod >> 16 & FULL_RANGE, settings.intervalstyle == "sql_standard"
-    return lambda text: _admitted(parse_interval(text, fields, one_sign=one_sign), settings)
+    return lambda text: parse_interval(text, fields, one_sign=one_sign)
 
 
 def _output(settings: TypeSettings) -> Callable[[Interval], str]:
@@ -51,12 +38,9 @@ def _output(settings: TypeSettings) -> Callable[[Interval], str]:
     return lambda value: format_interval(value) if value.infinity else styled(value)
 
 
-def _receiver(settings: TypeSettings) -> Callable[[bytes], Interval]:
-    def receive(data: bytes) -> Interval:
-        micros, days, months = _unpack(data)
-        return _admitted(Interval(months, days, micros), settings)
-
-    return receive
+def _receive(data: bytes) -> Interval:
+    micros, days, months = _unpack(data)
+    return Interval(months, days, micros)
 
 
 def send_interval(value: Interval) -> bytes:
@@ -74,7 +58,7 @@ CODECS: tuple[Codec, ...] = (
         input=_reader,
         modified_input=_reader,
         output=_output,
-        receive=_receiver,
+        receive=plain(_receive),
         send=plain(send_interval),
         sort_key=interval_total,
         coercion=_coercion,
