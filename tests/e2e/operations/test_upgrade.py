@@ -19,7 +19,7 @@ from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.load import insist
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
-from tests.golden.releases import source_of
+from tests.golden.releases import PREVIOUS_RELEASE, source_of
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -111,3 +111,34 @@ def test_nothing_is_lost(
             cluster.add()
     finally:
         cluster.kill()
+
+
+def test_a_cluster_that_the_previous_release_holds_at_0_3_takes_no_node_of_this_one(tmp_path: Path) -> None:
+    (tmp_path / "previous").mkdir()
+    of_0_3 = {"PYTHONPATH": str(source_of("ca2e9c1b", tmp_path))}
+    held = {
+        "PYTHONPATH": str(source_of(PREVIOUS_RELEASE, tmp_path / "previous")),
+        "SHARDFORGE_CLUSTER_HOLD_VERSION": "true",
+    }
+    first = ServerProcess(tmp_path / "first", settings=of_0_3)
+    joining = ("--join", first.advertised)
+    second = ServerProcess(tmp_path / "second", settings=held, arguments=joining)
+    newcomer = ServerProcess(tmp_path / "newcomer", arguments=joining)
+    try:
+        first.start()
+        first.stop()
+        first.settings = held
+        first.start()
+        second.start()
+        second.stop()
+        second.settings = {}
+        with pytest.raises(AssertionError, match="node 1 still runs an older release"):
+            second.start()
+        second.settings = of_0_3  # the way back is still open
+        second.start()
+        with pytest.raises(AssertionError, match="cannot join a cluster whose version is before"):
+            newcomer.start()
+        assert DataDirectory.known(newcomer.data) is None
+    finally:
+        for node in (first, second, newcomer):
+            node.kill()
