@@ -15,10 +15,12 @@ import pytest
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
 from shardforge.storage.engine import Engine, EngineClosedError, Outline
+from shardforge.storage.files import NoSpaceError
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.large_values import is_stub
 from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rocksdb.piece_files import PieceFiles
 from shardforge.storage.rocksdb.waits import LEVEL0_FILES_MAX
 from shardforge.storage.sst.writer import plain_pairs
 from tests.paths import ROOT
@@ -509,3 +511,22 @@ def test_an_outline_has_stubs_of_large_values(engine: Engine, request: pytest.Fi
     assert is_stub(found[b"b"]) == ("pieces" in request.node.name)
     assert outline.first(b"b", b"c") == (b"b", found[b"b"])
     assert outline.get(b"b") == b"more than four"
+
+
+@pytest.mark.parametrize(("stop", "error"), [("retire", NoSpaceError), ("close", EngineClosedError)])
+@pytest.mark.parametrize("work", ["flush", "compact", "checkpoint"])
+def test_work_that_another_thread_stops_fails_as_if_it_had_come_later(tmp_path, shared, monkeypatch, stop, error, work):
+    """RocksDB says "Shutdown in progress", which a shard would take for a failure of its disk."""
+    engine = RocksEngine(tmp_path / "data", shared)
+    unused = PieceFiles.unused
+
+    def stop_meanwhile(pieces, scan):
+        found = unused(pieces, scan)
+        getattr(engine, stop)()
+        return found
+
+    monkeypatch.setattr(PieceFiles, "unused", stop_meanwhile)
+    arguments = {"flush": (), "compact": (b"a", b"z"), "checkpoint": (tmp_path / "copy",)}[work]
+    with pytest.raises(error):
+        getattr(engine, work)(*arguments)
+    engine.close()

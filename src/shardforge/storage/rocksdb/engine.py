@@ -37,7 +37,7 @@ from shardforge.storage.files import FULL_SYNC, OsFiles, no_space
 from shardforge.storage.rocksdb import waits
 from shardforge.storage.rocksdb.checks import FileChecks
 from shardforge.storage.rocksdb.engine_folders import new_anchor, remove_anchor
-from shardforge.storage.rocksdb.errors import failure
+from shardforge.storage.rocksdb.errors import failure, is_cancelled
 from shardforge.storage.rocksdb.large_values import (
     AHEAD,
     AHEAD_END,
@@ -157,6 +157,8 @@ class RocksEngine:
         replaced = database is not None and database is not self._database
         if replaced and isinstance(found, EngineClosedError):
             return DamageError("data was damaged, and has been made anew since")
+        if is_cancelled(error) and self._get is not _closed_get:
+            return no_space()  # it was retired meanwhile, and this is what a retired engine says
         if self.damage is None and isinstance(found, DamageError) and not replaced:
             if self._retired:  # it cannot open its files any more
                 return EngineClosedError()

@@ -21,6 +21,8 @@ _LIST: Final = re.compile(r"Corruption.*(MANIFEST|CURRENT)", re.DOTALL)
 """How it says that it cannot tell which files there are."""
 _CLOSING: Final = "Already mutably borrowed"
 """How rocksdict says that another thread is closing the instance."""
+_CANCELLED: Final = "Shutdown in progress"
+"""How RocksDB ends a call when another thread stops the instance's background work, to retire or to close it."""
 
 
 def is_about_list(error: Exception) -> bool:
@@ -28,10 +30,15 @@ def is_about_list(error: Exception) -> bool:
     return _LIST.search(str(error)) is not None
 
 
+def is_cancelled(error: Exception) -> bool:
+    """Whether a call has failed only because another thread has stopped the instance meanwhile."""
+    return str(error).startswith(_CANCELLED)
+
+
 def failure(error: Exception, doing: str) -> StorageError:
     """rocksdict raises bare Exceptions whose text begins with RocksDB's status."""
     text = without_anchors(str(error))
-    if isinstance(error, rocksdict.DbClosedError) or text == _CLOSING:
+    if isinstance(error, rocksdict.DbClosedError) or text == _CLOSING or is_cancelled(error):
         return EngineClosedError()
     if "Corruption" in text or _UNREADABLE.search(text):
         return DamageError(f"data is damaged: {text}")
