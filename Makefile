@@ -2,7 +2,7 @@
 # Nodes run the compiled build, in the end-to-end tests and the simulations too; all other tests run the source.
 # The recorded answers are checked on both.
 # BUILD=plain or BUILD=compiled chooses one for everything.
-PYTHON  ?= $(shell python3 fastest_python.py || echo python3)
+PYTHON  ?= $(shell python3 scripts/fastest_python.py || echo python3)
 PLAIN   := .venv
 FAST    := .venv-compiled
 DOCS    := .venv-docs
@@ -20,47 +20,44 @@ TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
 WORKERS ?= --numprocesses=$(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
 PYTEST  := $(TESTED)/bin/python -m pytest -q $(WORKERS)
 ANSWERS := tests/golden $(sort $(shell grep -rlE '"golden"|tests\.golden' tests/unit/sql tests/unit/storage tests/unit/raft --include='test_*.py'))
-SOURCES := hatch_build.py pyproject.toml $(shell find src -type f -not -name '*.pyc')
+START   := $(if $(filter plain,$(BUILD)),$(BIN)/shardforge,$(BIN)/python -m scripts.quick_start)
 T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz docs reference proto lock clean
 
-run: $(RUNS)/.ready  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
-	SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} $(RUNS)/bin/shardforge start
+run: $(PLAIN)/.runs  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
+	@SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} exec $(START) start
 
-cluster: $(RUNS)/.ready  ## three nodes on this machine with sample data, until Ctrl-C
-	$(RUNS)/bin/shardforge demo
+cluster: $(PLAIN)/.runs  ## three nodes on this machine with sample data, until Ctrl-C
+	@exec $(START) demo
 
 setup: $(READY)  ## the virtual environment with everything pinned, and the package as its source stands
 
 # What a node and its build need. The tests need twice as much.
-$(PLAIN)/.runs: requirements-run.lock
-	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 to 3.14 is needed") if not (3, 11) <= sys.version_info < (3, 15) else None'
-	test -x $(BIN)/python || $(PYTHON) -m venv --clear $(PLAIN)
-	sed -n '/^uv==/,/# via/p' requirements-run.lock > $(PLAIN)/uv.lock
-	$(PIP) --require-hashes -r $(PLAIN)/uv.lock
-	$(call install,requirements-run.lock,--compile-bytecode)  # or a late import would keep the event loop
-	touch $@
+$(PLAIN)/.runs: requirements-run.lock pyproject.toml
+	@echo "Installing the libraries into $(PLAIN)."
+	@$(PYTHON) -c 'import sys; sys.exit("Python 3.11 to 3.14 is needed") if not (3, 11) <= sys.version_info < (3, 15) else None'
+	@test -x $(BIN)/pip || $(PYTHON) -m venv --clear $(PLAIN)  # pip comes last, so this also mends an interrupted one
+	@sed -n '/^uv==/,/# via/p' requirements-run.lock > $(PLAIN)/uv.lock
+	@$(PIP) --require-hashes -r $(PLAIN)/uv.lock
+	@$(call install,requirements-run.lock,--compile-bytecode)  # or a late import would keep the event loop
+	@$(UV) --python $(PLAIN) --no-deps --no-build-isolation --editable .
+	@$(BIN)/python -m compileall -q -j 0 src
+	@touch $@
 
-$(READY): $(PLAIN)/.runs requirements.lock pyproject.toml
+$(READY): $(PLAIN)/.runs requirements.lock
 	$(call install,requirements.lock)
-	$(UV) --python $(PLAIN) --no-deps --no-build-isolation --editable .
-	$(BIN)/python -m compileall -q -j 0 src  # or each worker of the tests would do it
 	touch $@
 
 compiled: $(FAST)/.ready  ## the package as people install it, in an environment that shares the libraries of the other
 	$(FAST)/bin/shardforge version
 
-$(FAST)/.ready: $(PLAIN)/.runs $(SOURCES)
-	rm -rf build/wheel
-	$(BIN)/hatchling build --target wheel --directory build/wheel
-	$(BIN)/python -m venv --clear --without-pip $(FAST)
-	$(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))' \
-	  > $$($(FAST)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/libraries.pth
-	$(UV) --python $(FAST) --compile-bytecode --no-deps build/wheel/*.whl
-	touch $(FAST)/.ready
+# The script knows when it is up to date.
+.PHONY: $(FAST)/.ready
+$(FAST)/.ready: $(PLAIN)/.runs
+	@$(BIN)/python -m scripts.compiled_environment
 
 wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Python if there is a C compiler, else plain
 	$(BIN)/hatchling build --target wheel
@@ -89,8 +86,8 @@ upgrade-test: $(READY) $(RUNS)/.ready  ## three real nodes of the last release a
 check: lint types layers
 
 lint: $(READY)
-	$(BIN)/ruff format --check src tests bench docs/site *.py
-	$(BIN)/ruff check src tests bench docs/site *.py
+	$(BIN)/ruff format --check src tests bench docs/site scripts *.py
+	$(BIN)/ruff check src tests bench docs/site scripts *.py
 
 types: $(READY)
 	$(BIN)/mypy

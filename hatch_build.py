@@ -154,7 +154,7 @@ class CompiledBuildHook(BuildHookInterface[Any]):
             return
         problem = why_no_compiler()
         if problem is None:
-            self.app.display_info(f"Compiling {len(modules())} modules on {os.cpu_count()} cores: a minute or two.")
+            self.app.display_info(f"Compiling {len(modules())} modules on {os.cpu_count()} cores: some minutes.")
             try:
                 made = compile_modules(Path(self.root, "build", "compiled", sysconfig.get_config_var("SOABI")))
             except Exception as error:  # noqa: BLE001 - a plain build is better than none

@@ -8,7 +8,7 @@ import pytest
 
 from tests.paths import ROOT
 
-SCRIPT = runpy.run_path(str(ROOT / "fastest_python.py"))
+SCRIPT = runpy.run_path(str(ROOT / "scripts" / "fastest_python.py"))
 
 
 def python3(folder: Path, *, fast: bool) -> str:
