@@ -12,8 +12,7 @@ from tests.paths import ROOT
 
 CHARACTERS_MAX = 320
 """Of a line, without the targets of its links."""
-BEING_REWRITTEN = {"upgrading.md", "upgrades.md", "SECURITY.md", "releasing.md"}
-PAGES = [page for page in sentences.pages() if page.name not in BEING_REWRITTEN]
+PAGES = sentences.pages()
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
