@@ -30,4 +30,5 @@ jobs:
           persist-credentials: false
       - name: Let root read the history of a checkout that another user owns
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2 # for Helm and Docker Compose
       - run: .ci/run
