@@ -1,7 +1,5 @@
 # Two commands matter: `make run` starts a node, `make test` proves the project. Both set up what they need.
-# Nodes run the compiled build, in the end-to-end tests and the simulations too; all other tests run the source.
-# The recorded answers are checked on both.
-# BUILD=plain or BUILD=compiled chooses one for everything.
+# CONTRIBUTING.md says which tests run on which build. BUILD=plain or BUILD=compiled chooses one for all other targets.
 PYTHON  ?= $(shell python3 scripts/fastest_python.py || echo python3)
 PLAIN   := .venv
 FAST    := .venv-compiled
@@ -17,15 +15,17 @@ LOCK    := $(BIN)/pip-compile --quiet --generate-hashes --allow-unsafe --strip-e
 RUNS    := $(if $(filter plain,$(BUILD)),$(PLAIN),$(FAST))
 TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
 # Tests often wait, for a timeout or another process, so there are more workers than cores.
-WORKERS ?= --numprocesses=$(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
+WORKERS ?= --numprocesses=$(shell expr $$(getconf _NPROCESSORS_ONLN) + 2)
 PYTEST  := $(TESTED)/bin/python -m pytest -q $(WORKERS)
-ANSWERS := tests/golden $(sort $(shell grep -rlE '"golden"|tests\.golden' tests/unit/sql tests/unit/storage tests/unit/raft --include='test_*.py'))
 START   := $(if $(filter plain,$(BUILD)),$(BIN)/shardforge,$(BIN)/python -m scripts.quick_start)
+COSTS   := build/test-costs.json
+# `make test` runs the mutants of code that differs from this commit.
+SINCE   ?= $(shell git merge-base HEAD '@{upstream}' 2> /dev/null || echo HEAD)
 T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz docs reference proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz docs reference proto lock clean
 
 run: $(PLAIN)/.runs  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	@SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} exec $(START) start
@@ -62,23 +62,25 @@ $(FAST)/.ready: $(PLAIN)/.runs
 wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Python if there is a C compiler, else plain
 	$(BIN)/hatchling build --target wheel
 
-test: ## everything that must hold before a commit lands
-	$(MAKE) queues SIM_SEEDS=20 CHOSEN='not slow'
+test: ## the quick suite: everything that must hold before a commit lands
+	$(MAKE) queues CHOSEN='not slow' ON_SOURCE='interpreted or both_builds' MUTANTS='--mutants-since=$(SINCE)'
 
-test-all: ## every test: the slow ones too, and more seeds
-	$(MAKE) queues SIM_SEEDS=40 CHOSEN='(slow or not slow)'
+test-all: ## every test: the slow ones, all mutants and more seeds, and most of them on both builds
+	$(MAKE) queues CHOSEN='(slow or not slow)' ON_SOURCE='interpreted or not simulation' SIM_SEEDS=40
 
 # The compiled build's tests cannot begin before the compiler has ended, so the others run beside it.
 queues: lint layers
-	$(MAKE) --jobs=2 $(RUNS)/.ready source-queue types
+	mkdir -p build && rm -f $(COSTS)
+	$(MAKE) --jobs=2 $(FAST)/.ready source-queue types
 	$(MAKE) compiled-queue
 
-source-queue: $(READY) $(TESTED)/.ready
-	$(PYTEST) -m "$(CHOSEN) and (interpreted or not simulation)" tests/sim tests/property tests/golden tests/unit
+source-queue: $(READY)
+	$(BIN)/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(MUTANTS) -m "$(CHOSEN) and ($(ON_SOURCE))" \
+	  tests/sim tests/property tests/golden tests/unit
 
-compiled-queue: $(READY) $(RUNS)/.ready
-	$(RUNS)/bin/python -m pytest -q $(WORKERS) -m "$(CHOSEN) and not interpreted" tests/sim tests/e2e $(ANSWERS) \
-	  tests/unit/project/test_compiled_build.py --ignore=tests/golden/test_auto_parameterization.py
+compiled-queue: $(READY) $(FAST)/.ready
+	$(FAST)/bin/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(MUTANTS) -m "$(CHOSEN) and not interpreted" \
+	  tests/sim tests/e2e tests/unit tests/golden tests/property
 
 upgrade-test: $(READY) $(RUNS)/.ready  ## three real nodes of the last release are upgraded one by one, under load
 	$(RUNS)/bin/python -m pytest -q tests/e2e/operations/test_rolling_upgrade.py
@@ -110,6 +112,9 @@ e2e: $(READY) $(RUNS)/.ready  ## real processes of the compiled build, real driv
 bench: $(READY) $(RUNS)/.ready  ## one node beside PostgreSQL, three beside synchronous standbys and etcd; about 45 minutes
 	$(RUNS)/bin/python -m bench.versus_postgres
 	$(RUNS)/bin/python -m bench.cluster
+
+bench-results: $(READY) $(FAST)/.ready  ## the run from which docs/benchmarks.md has its figures; about twenty minutes
+	$(FAST)/bin/python -m bench.results
 
 bench-quick: $(READY) $(RUNS)/.ready
 	$(RUNS)/bin/python -m bench.versus_postgres --seconds 5

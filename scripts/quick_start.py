@@ -23,7 +23,7 @@ LOWEST_PRIORITY: Final = 19
 
 STARTING: Final = """\
 This is the plain build: reads take twice the processor time of the compiled build, and writes 1.5 times.
-The compiler runs beside it at a low priority, for two to six minutes on two cores. Ctrl-C ends both.
+The compiler runs beside it at a low priority, for two to five minutes on two cores. Ctrl-C ends both.
 Once it has ended, the next start is the compiled build.
 """
 COMPILED: Final = "The compiler has ended. The next start is the compiled build."

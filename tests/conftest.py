@@ -19,8 +19,11 @@ from shardforge.adapters import logs
 from shardforge.scheduler import fast_paths, yielding
 from shardforge.telemetry.counters import COMPILED
 from tests.e2e.servers import logged_fast_path_failures
+from tests.paths import ROOT
 from tests.peers import run
 from tests.yields import Counting
+
+pytest_plugins = ("tests.bound_names", "tests.costs", "tests.mutants")
 
 settings.register_profile("soak", max_examples=5000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("quick", settings.get_profile("soak"), max_examples=60, derandomize=True)
@@ -45,12 +48,26 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark the simulations. In the compiled build, skip tests that put another function in the place of one."""
     if item.nodeid.startswith(SIMULATIONS):
         item.add_marker("simulation")
+    if "pacer" in item.fixturenames:  # no class of a test can derive from a compiled one
+        item.add_marker("interpreted")
     if COMPILED and item.get_closest_marker("interpreted"):
         item.add_marker(pytest.mark.skip(reason="calls are bound in the compiled build"))
 
 
+def spread_real_processes(items: list[pytest.Item]) -> None:
+    """Tests of real processes mostly wait. Spread among the others, they leave no core idle, and do not come last."""
+    paths = dict.fromkeys(item.path for item in items)
+    waiting = [path for path in paths if path.is_relative_to(ROOT / "tests" / "e2e")]
+    computing = [path for path in paths if path not in waiting]
+    places = {path: at / len(computing) for at, path in enumerate(computing)}
+    places |= {path: 0.8 * at / len(waiting) for at, path in enumerate(waiting)}
+    items.sort(key=lambda item: (places[item.path], item.path))
+
+
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """`TEST_ORDER=reversed` shows whether a test needs what an earlier one has left."""
+    spread_real_processes(items)
     if os.environ.get("TEST_ORDER") == "reversed":
         files = {path: place for place, path in enumerate(dict.fromkeys(item.path for item in items))}
         items.reverse()
@@ -99,8 +116,6 @@ def no_fast_path_fails() -> Iterator[None]:
 
 @pytest.fixture
 def pacer() -> Iterator[Counting]:
-    if COMPILED:
-        pytest.skip("no class of a test derives from a compiled one")
     found = Counting()
     yielding.use(found)
     yield found

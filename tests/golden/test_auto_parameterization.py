@@ -22,6 +22,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
 from shardforge.sql.session.session import Session
 from tests.inprocess import MEMORY, run_text, running_node, session_of
+from tests.slow import slow_after
 
 GOLDEN = Path(__file__).parent
 WITHOUT = replace(MEMORY, sql=replace(MEMORY.sql, statement_cache_size=0))
@@ -138,7 +139,7 @@ def _expected(name: str) -> list[Any]:
     return asyncio.run(_outcomes(SCRIPTS[name], None))[0]
 
 
-@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize("change", slow_after(2, CHANGES))
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_lifting_changes_nothing(name: str, change: Callable[[str], str]) -> None:
     statements, expected = SCRIPTS[name], _expected(name)

@@ -84,6 +84,7 @@ async def both(session: Session, sql: str, monkeypatch: pytest.MonkeyPatch) -> t
         return short, await run(session, sql)
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("sharding", SHARDING)
 def test_the_short_way_leads_to_the_same_rows(sharding: str, monkeypatch: pytest.MonkeyPatch) -> None:
     taken = []

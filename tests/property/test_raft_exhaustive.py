@@ -18,6 +18,8 @@ from shardforge.raft.messages import Message, MessageKind
 from shardforge.raft.state import Raft
 from tests.property.raft_exhaustive import Scope, Search, explore
 
+pytestmark = pytest.mark.interpreted
+
 ALL = (1, 2, 3)
 LEAVE_TO_FIRST = ConfChange((Change(ChangeKind.REMOVE, 2), Change(ChangeKind.REMOVE, 3)))
 """A joint membership in which node 1 alone is the incoming half."""
@@ -190,6 +192,7 @@ MUTANTS: dict[str, tuple[Scope, AbstractContextManager[Any]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_core_that_breaks_a_rule_is_caught(name: str) -> None:
     scope, mutation = MUTANTS[name]

@@ -86,6 +86,8 @@ MUTANTS: dict[str, tuple[int, Mapping[str, Any], AbstractContextManager[Any]]] =
 }
 
 
+@pytest.mark.interpreted
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_core_that_breaks_a_rule_is_caught(name: str) -> None:
     first, fixed, mutation = MUTANTS[name]

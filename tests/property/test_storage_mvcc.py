@@ -19,6 +19,8 @@ from shardforge.storage.newest_cache import ABSENT, CacheMemory, NewestCache
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
 
+pytestmark = pytest.mark.interpreted
+
 ENCODE = key_encoder([(25, False, False)])
 NAMES = ["", "\x01", "a", "a\x01", "ab", "b", "\U0010ffff"]
 KEYS = sorted(ENCODE((name,)) for name in NAMES)

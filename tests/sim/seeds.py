@@ -16,7 +16,7 @@ HEAL_SECONDS = 30
 
 
 @patch("shardforge.sim.run.HEAL_SECONDS", HEAL_SECONDS)
-def assert_noticed(first_seed: int = 0, *, minutes: float = 0.25, by: str = "", **how: Any) -> None:
+def assert_noticed(first_seed: int = 0, *, by: str, minutes: float = 0.25, **how: Any) -> None:
     """Search for a violation that has the words `by`. `pytest -rP` tells which seed has found it.
 
     Any change of timing gives each seed another run. So choose faults under which most seeds do, or write a scene.

@@ -183,6 +183,7 @@ MUTANTS = {
 }
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_build_is_noticed(name: str) -> None:
@@ -191,8 +192,8 @@ def test_a_broken_build_is_noticed(name: str) -> None:
         run_scene(scene)
 
 
-@pytest.mark.slow
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_the_workload_notices_advisory_locks_before_all_have_answered() -> None:
     with mutated(*TOO_EARLY):
-        assert_noticed(0, workload="holders", faults=("exile",))
+        assert_noticed(0, workload="holders", faults=("exile",), by="has lock")

@@ -46,6 +46,7 @@ def test_files_are_linked_whole_or_not_at_all_under_any_fault(written: list[int]
     assert written
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_links_half_a_file_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     seen_at = stored.seen_at
@@ -59,6 +60,7 @@ def test_a_build_that_links_half_a_file_is_noticed(monkeypatch: pytest.MonkeyPat
     assert_noticed(minutes=0.04, workload="ddl", faults=(), by="was acknowledged and is lost")
 
 
+@pytest.mark.slow
 def test_shards_move_and_split_meanwhile(written: list[int]) -> None:
     report = run(523, faults=("move", "split"))
     assert not report.violations, report

@@ -351,6 +351,7 @@ def test_the_scene_passes(scene):
     run_scene(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_scene_notices_the_mutant(name):
@@ -363,7 +364,7 @@ def test_definitions_and_rows_agree_under_faults():
     assert not simulate(1, minutes=0.15, workload="definitions").violations
 
 
-@pytest.mark.slow
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("mutation", "words"), [(UNMARKED, "an old catalog"), (FORGOTTEN, "a new index"), (OPEN_DOOR, "outlived")]

@@ -309,6 +309,7 @@ JUMP_UNNOTICED = (ClusterTime.now_us, "-JUMP_US <= wall_us - steady_us <= JUMP_U
 SKIP_UNRECORDED = (TimestampOracle.reach, "wanted > self.position(time_us)", "False")
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("mutant", "scene", "nodes", "words"),
@@ -326,7 +327,7 @@ def test_a_scene_notices_a_broken_build(mutant: Any, scene: Scene, nodes: int, w
         run_scene(scene, nodes=nodes, shards=1)
 
 
-@pytest.mark.slow
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("mutants", "workload", "faults", "words"),

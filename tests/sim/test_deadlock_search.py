@@ -104,6 +104,7 @@ def test_waits_that_did_not_exist_at_one_time_are_no_deadlock() -> None:
     run_scene(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_search_without_the_second_look_is_noticed() -> None:
     with mutated(DeadlockSearch._changed, "return edge", "return None"), pytest.raises(AssertionError, match="40P01"):

@@ -25,14 +25,14 @@ from shardforge.sim.workloads.basic import WORKLOADS
 from shardforge.storage.engine import Engine
 from tests.sim.scenes import Cluster, run_scene, until
 from tests.sim.seeds import assert_noticed
-from tests.slow import slow_after
 
 SEEDS = max(12, int(os.environ.get("SIM_SEEDS", "100")) // 20)
 BATCH = 6
 FAULTS = ("damage", "damage", "full-disk", "broken-disk", "crash", "partition", "split", "move")
 
 
-@pytest.mark.parametrize("first", slow_after(1, range(518, 518 + SEEDS, BATCH)))
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(518, 518 + SEEDS, BATCH))
 def test_damaged_replicas_are_made_anew_and_full_ones_go_on(first: int) -> None:
     names = list(WORKLOADS)
     damages = 0
@@ -52,6 +52,7 @@ def _open_and_forget(host: Host, shards: Iterable[ShardDescriptor]) -> None:
     host.lost.clear()
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_makes_a_member_anew_before_its_group_removed_it_is_noticed() -> None:
     with patch.multiple(faults, IN_THE_LOG=1.0, FOUND_BY_A_START=1.0), patch.object(Host, "open", _open_and_forget):
@@ -88,9 +89,13 @@ async def _two_disks_fail_and_then_the_power(cluster: Cluster) -> None:
     assert await (await cluster.session(2)).value("SELECT count(*) FROM t WHERE id = 2"), "an acknowledged row is lost"
 
 
+def test_what_a_failed_sync_left_is_not_taken_for_durable() -> None:
+    run_scene(_two_disks_fail_and_then_the_power, shards=1)
+
+
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_takes_what_a_failed_sync_left_for_durable_is_noticed() -> None:
-    run_scene(_two_disks_fail_and_then_the_power, shards=1)
     with patch.object(MemoryFiles, "open", _open_as_it_is), pytest.raises(AssertionError, match="row is lost"):
         run_scene(_two_disks_fail_and_then_the_power, shards=1)
 
@@ -99,13 +104,19 @@ async def _apply_nothing_again(_repair: Repair, _engine: Engine) -> None:
     """What was only in memory is missing from the engine that takes the damaged one's place."""
 
 
+FOUND_BY_COMPACTIONS = {"IN_THE_LOG": 0.0, "FOUND_BY_A_COMPACTION": 1.0, "FOUND_BY_A_START": 0.0}
+
+
+def test_an_engine_is_renewed_after_a_compaction_has_met_damage() -> None:
+    with patch.multiple(faults, **FOUND_BY_COMPACTIONS):
+        assert not simulate(0, minutes=0.1, workload="bank", faults=("damage",)).violations
+
+
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_replays_no_log_into_a_renewed_engine_is_noticed() -> None:
-    found_by_compactions = {"IN_THE_LOG": 0.0, "FOUND_BY_A_COMPACTION": 1.0, "FOUND_BY_A_START": 0.0}
-    with patch.multiple(faults, **found_by_compactions):
-        assert not simulate(0, minutes=0.1, workload="bank", faults=("damage",)).violations
-        with patch.object(Repair, "_replay", _apply_nothing_again):
-            assert_noticed(minutes=0.1, workload="bank", faults=("damage",))
+    with patch.multiple(faults, **FOUND_BY_COMPACTIONS), patch.object(Repair, "_replay", _apply_nothing_again):
+        assert_noticed(minutes=0.1, workload="bank", faults=("damage",), by="in all accounts")
 
 
 async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> Any:
@@ -115,7 +126,8 @@ async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> 
         return None
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_takes_what_a_full_disk_refused_for_written_is_noticed() -> None:
     with patch.object(Room, "found_for", _take_it_for_done):
-        assert_noticed(minutes=0.1, workload="counter", faults=("full-disk", "power"))
+        assert_noticed(minutes=0.1, workload="counter", faults=("full-disk", "power"), by="replicas stay at")

@@ -103,6 +103,7 @@ def test_an_election_disturbs_no_other_shard() -> None:
     assert pause_beside(fault, shards=(1, 3)) < 0.1
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_waits_for_a_replaced_leader_is_noticed() -> None:
     with mutated(Shard.retire, "remote.moved()", "remote.framed or remote.moved()"), pytest.raises(AssertionError):

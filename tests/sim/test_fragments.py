@@ -43,6 +43,7 @@ def test_commits_are_whole_and_in_order_under_faults(seed: int, how: dict[str, A
     assert len(begun) > 50
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_lost_fragment_that_counts_as_the_whole_commit_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     ordered = Fragments._ordered
@@ -56,4 +57,4 @@ def test_a_lost_fragment_that_counts_as_the_whole_commit_is_noticed(monkeypatch:
 
     monkeypatch.setattr(Fragments, "_ordered", believed)
     monkeypatch.setattr(Coordinator, "lone_shard", lambda *_: None)  # a lone change has no large values
-    assert_noticed(2, workload="counter", faults=("move", "crash", "partition"))
+    assert_noticed(2, workload="counter", faults=("move", "crash", "partition"), by="two increments returned")

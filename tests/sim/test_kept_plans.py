@@ -17,6 +17,7 @@ from shardforge.sql.session.plan_cache.shared_plans import _recorded
 from tests.inprocess import run, run_text
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene
+from tests.slow import slow_after
 
 SEEDS = int(os.environ.get("KEPT_PLAN_SEEDS", "2"))
 ROUNDS = 40
@@ -184,7 +185,7 @@ def play(seed, changes=CHANGES, statements=STATEMENTS, rounds=ROUNDS):
     return counts
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", slow_after(1, range(SEEDS)))
 def test_a_kept_plan_answers_as_a_fresh_one(seed):
     assert play(seed)["kept"] > ROUNDS // 2
 
@@ -231,6 +232,7 @@ MUTANTS = {
 }
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_build_is_noticed(name):

@@ -39,6 +39,7 @@ def test_a_copy_is_there_whole_or_not_at_all_under_any_fault(seed: int, written:
     assert written
 
 
+@pytest.mark.slow
 def test_shards_move_and_split_meanwhile(written: list[int]) -> None:
     report = run(541, faults=("move", "split"))
     assert not report.violations, report
@@ -46,6 +47,7 @@ def test_shards_move_and_split_meanwhile(written: list[int]) -> None:
     assert report.moves
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_scans_that_do_not_heed_files_under_way_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     touches = PendingCommit.touches
@@ -57,6 +59,7 @@ def test_scans_that_do_not_heed_files_under_way_are_noticed(monkeypatch: pytest.
     assert_noticed(minutes=0.04, workload="loads", faults=("slow-disk",), by="rows were there")
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_rows_that_are_not_locked_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def unlocked(_: Transaction, __: Sequence[bytes]) -> dict[bytes, bytes]:

@@ -48,6 +48,7 @@ def _simulate(seed: int, faults: Sequence[str]) -> Report:
     return simulate(seed, minutes=MINUTES, workload=workload, faults=faults, nodes=nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(FIRST_SEED, FIRST_SEED + SEEDS, BATCH))
 def test_nothing_is_wrong_while_shards_merge(first: int) -> None:
     merges = 0
@@ -72,31 +73,32 @@ def _applied(*_: object) -> Outcome:
 
 
 COMMANDS = "shardforge.shard.application._APPLY"
-# Each with the seed to begin with.
-MUTANTS: dict[str, tuple[str, int, Sequence[str], list[AbstractContextManager[Any]]]] = {
+# Each with its workload, the seed to begin with, and the violation that notices it.
+MUTANTS: dict[str, tuple[str, int, str, list[AbstractContextManager[Any]]]] = {
     "commits under way go on while it is copied": (
         "append",
         0,
-        ("split", "merge"),
+        "an append of it is lost",
         [mutated(ShardLeaders._page, "replica.sealed and ", ""), patch.dict(COMMANDS, {Seal: _applied})],
     ),
     "a version less is copied": (
         "bank",
         1,
-        ("split", "merge"),
+        "in all accounts",
         [mutated(_page_of, "state.scan(start, end)", "islice(state.scan(start, end), 1, None)")],
     ),
 }
 
 
+@pytest.mark.mutant
 @pytest.mark.parametrize("name", MUTANTS)
 @pytest.mark.interpreted
 def test_a_build_that_merges_wrongly_is_noticed(name: str) -> None:
-    workload, first, faults, patches = MUTANTS[name]
+    workload, first, words, patches = MUTANTS[name]
     with ExitStack() as stack:
         for broken in patches:
             stack.enter_context(broken)
-        assert_noticed(first, workload=workload, faults=faults)
+        assert_noticed(first, workload=workload, faults=("split", "merge"), by=words)
 
 
 def test_a_replica_that_is_repaired_while_its_shard_grows_holds_what_the_others_do() -> None:

@@ -20,6 +20,7 @@ from tests.sim.seeds import assert_noticed
 MINUTES = 0.25
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(300, 304))
 def test_shards_that_move_lose_nothing(seed: int) -> None:
     workload = ("bank", "append", "counter", "register")[seed % 4]
@@ -28,6 +29,7 @@ def test_shards_that_move_lose_nothing(seed: int) -> None:
     assert report.moves, report
 
 
+@pytest.mark.slow
 def test_a_shard_moves_under_every_fault() -> None:
     reports = [simulate(seed, minutes=MINUTES, workload="bank", nodes=5) for seed in (2, 4, 10)]
     assert not any(report.violations for report in reports), reports
@@ -54,6 +56,7 @@ def test_shards_that_are_asked_much_are_split(monkeypatch: pytest.MonkeyPatch) -
     assert len(cut) >= 2
 
 
+@pytest.mark.slow
 def test_conditions_are_evaluated_where_shards_are_led(monkeypatch: pytest.MonkeyPatch) -> None:
     """The table's definition changes all the time, and what is read by an index is compared with what is sifted."""
     left_out = 0
@@ -83,6 +86,7 @@ def _newest_layout_only(data: bytes) -> Passes:
     return lambda key, value: passes(key, value) and int.from_bytes(value[:2], "little") == newest
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_remote_filter_that_leaves_out_rows_of_older_layouts_is_noticed() -> None:
     with patch.object(cluster, "read_remote_filter", _newest_layout_only):

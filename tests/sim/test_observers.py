@@ -15,7 +15,8 @@ from shardforge.shard.replica import Replica
 from shardforge.sim import run
 from shardforge.sim.workloads.basic import WORKLOADS
 from tests.sim.scenes import Cluster, now, run_scene, until
-from tests.slow import slow_after
+
+pytestmark = pytest.mark.interpreted
 
 MINUTES = 0.15
 SEEDS = 12
@@ -47,7 +48,8 @@ def ballots() -> Iterator[list[str]]:
     assert not said
 
 
-@pytest.mark.parametrize("first", slow_after(1, range(0, SEEDS, 4)))
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(0, SEEDS, 4))
 def test_an_observer_catches_up_and_never_votes(first: int) -> None:
     names = list(WORKLOADS)
     for seed in range(first, first + 4):

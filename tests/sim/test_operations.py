@@ -63,6 +63,7 @@ def test_one_list_founds_exactly_one_cluster() -> None:
     assert {clusters_founded(seed) for seed in range(30)} == {1}
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_in_which_a_majority_founds_is_noticed() -> None:
     old = "    if silent := [address for address in own.seeds if address not in answers]:"
@@ -141,6 +142,7 @@ def test_a_setting_reaches_all_nodes_though_its_own_dies_before_it_has_told_them
     run_scene(a_setting_outlives_the_node_that_has_set_it)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_reads_settings_only_when_told_is_noticed() -> None:
     with (

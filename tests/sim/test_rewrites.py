@@ -47,14 +47,15 @@ def run(seed: int, **more: Any) -> Report:
     return simulate(seed, minutes=MINUTES, workload="ddl", nodes=(3, 5)[seed % 2], **more)
 
 
-@pytest.mark.parametrize("seed", slow_after(2, range(500, 505)))
+@pytest.mark.parametrize("seed", slow_after(1, range(500, 505)))
 def test_tables_are_written_anew_under_any_fault(seed: int, rounds: list[int]) -> None:
     report = run(seed)
     assert not report.violations, report
     assert rounds
 
 
-@pytest.mark.parametrize("seed", slow_after(1, [512, 510, 511]))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [512, 510, 511])
 def test_shards_move_and_split_meanwhile(seed: int, rounds: list[int]) -> None:
     report = run(seed, faults=("move", "split"), streaming=seed == 512)
     assert not report.violations, report
@@ -77,6 +78,7 @@ def test_any_node_writes_a_table_anew_while_its_leaders_change(rounds: list[int]
     run_scene(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_changes_that_are_not_applied_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def nothing(*of: Any) -> None:

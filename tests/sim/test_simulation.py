@@ -31,6 +31,7 @@ def _simulate(seed: int) -> Report:
     return simulate(seed, minutes=0.2, workload=names[seed % len(names)], nodes=NODES[seed // 5 % 4])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(FIRST_SEED, FIRST_SEED + SEEDS, BATCH))
 def test_nothing_is_wrong_under_any_fault(first: int) -> None:
     answered = []
@@ -48,13 +49,13 @@ def test_without_faults_nobody_is_refused_and_nothing_is_unknown() -> None:
     assert set(report.answers) == {"ok"}
 
 
-@pytest.mark.parametrize("workload", ["counter", "ddl"])
+@pytest.mark.parametrize("workload", slow_after(1, ["counter", "ddl"]))
 def test_asynchronous_replication_loses_nothing_without_faults(workload: str) -> None:
     report = simulate(2, minutes=MINUTES, workload=workload, faults=(), asynchronous=True)
     assert not report.violations
 
 
-@pytest.mark.parametrize("seed", slow_after(2, range(8)))
+@pytest.mark.parametrize("seed", slow_after(1, range(8)))
 def test_asynchronous_replication_keeps_transactions_whole_under_any_fault(seed: int) -> None:
     # A node that was cut off and comes back must not read on in a past of which versions were removed.
     for workload in ("bank", "once"):
@@ -62,6 +63,7 @@ def test_asynchronous_replication_keeps_transactions_whole_under_any_fault(seed:
         assert not report.violations, report
 
 
+@pytest.mark.slow
 def test_asynchronous_replication_loses_nothing_that_anybody_saw() -> None:
     for seed, faults in ((6, tuple(KINDS)), *((s, ("partition", "crash")) for s in range(6))):
         report = simulate(seed, minutes=MINUTES, workload="followed", nodes=4, faults=faults, asynchronous=True)
@@ -109,7 +111,7 @@ def test_a_seed_names_one_run_in_every_process() -> None:
     assert "trace=" in said.pop()
 
 
-@pytest.mark.parametrize("first", slow_after(2, range(1, 25, 6)))
+@pytest.mark.parametrize("first", slow_after(1, range(1, 25, 6)))
 def test_transactions_that_stream_their_writes_are_like_others(first: int) -> None:
     names = sorted(WORKLOADS)
     for seed in range(first, first + 6):

@@ -234,6 +234,7 @@ def test_sleeping_groups_keep_the_rules_of_raft(scene) -> None:
     run_scene(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("scene", MISTAKES)
 def test_a_mistake_is_noticed(scene) -> None:

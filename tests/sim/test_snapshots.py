@@ -18,7 +18,6 @@ from shardforge.sim import cluster
 from shardforge.sim.run import Report, simulate
 from shardforge.storage.engine import Engine
 from tests.sim.seeds import assert_noticed
-from tests.slow import slow_after
 
 SEEDS = max(10, int(os.environ.get("SIM_SEEDS", "100")) // 20)
 BATCH = 5
@@ -30,7 +29,8 @@ def _simulate(seed: int) -> Report:
     return simulate(seed, minutes=0.15, workload=WORKLOADS[seed % 5], faults=FAULTS, nodes=(3, 5)[seed % 2])
 
 
-@pytest.mark.parametrize("first", slow_after(1, range(300, 300 + SEEDS, BATCH)))
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(300, 300 + SEEDS, BATCH))
 def test_nothing_is_wrong_when_snapshots_are_cut_off(first: int) -> None:
     """Not every seed cuts a snapshot off, so a batch with too few goes on with further seeds."""
     interruptions = 0
@@ -53,9 +53,10 @@ async def _pull_what_comes(fetching: Fetch, node: NodeId, shard: ShardId, pin: i
         return  # taken for the whole
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_installs_half_a_snapshot_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "PIECE_BYTES", 48)  # so that little is there when the first call fails
     monkeypatch.setattr(fetch, "ATTEMPTS", 1)
     with patch.object(Fetch, "pull", _pull_what_comes):
-        assert_noticed(minutes=0.15, workload="tickets", faults=("snapshot",))
+        assert_noticed(minutes=0.15, workload="tickets", faults=("snapshot",), by="replicas differ")

@@ -43,6 +43,7 @@ def _simulate(seed: int) -> Report:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(FIRST_SEED, FIRST_SEED + SEEDS, BATCH))
 def test_nothing_is_wrong_while_shards_split(first: int) -> None:
     splits = 0
@@ -67,10 +68,11 @@ def _fork_what_was_flushed(files: MemoryFiles, division: Division, engine: Engin
     return _fork(files, division, MemoryEngine(dict(engine._flushed)))
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_child_from_before_its_checkpoint_is_noticed() -> None:
     with patch.object(MemoryFiles, "fork", _fork_what_was_flushed):
-        assert_noticed(0, workload="append", faults=("split", "weather"))
+        assert_noticed(0, workload="append", faults=("split", "weather"), by="replicas differ")
 
 
 async def _commit_behind_a_split(cluster: Cluster) -> None:
@@ -89,9 +91,13 @@ async def _commit_behind_a_split(cluster: Cluster) -> None:
     assert await client.value("SELECT count(*) FROM t") == 1
 
 
-@pytest.mark.interpreted
 def test_a_commit_behind_a_split_goes_to_the_child() -> None:
     run_scene(_commit_behind_a_split, shards=1)
+
+
+@pytest.mark.mutant
+@pytest.mark.interpreted
+def test_a_build_that_leaves_such_a_commit_with_the_parent_is_noticed() -> None:
     with (
         mutated(Leaders.reshape, "if replica.id in self.led:", "if False:"),
         patch.object(Application, "_holds", lambda *_: True),

@@ -87,6 +87,7 @@ def test_a_node_that_goes_back_amid_the_raise_stops_it_and_frees_the_others() ->
     assert not play_upgrade(scene)
 
 
+@pytest.mark.mutant
 def test_a_raise_without_all_pins_is_noticed() -> None:
     with mutated(VersionRaiser.step, "all_pinned(members, stances, self._proposed_at)", "True"):
         assert "the version is raised while a node can run the previous release" in play_upgrade(
@@ -120,11 +121,13 @@ def test_a_new_message_waits_for_the_raise() -> None:
     assert not play_upgrade(scene)
 
 
+@pytest.mark.mutant
 def test_a_message_that_passes_the_gate_by_is_noticed() -> None:
     with mutated(ProcessCalls.gather, "self._gate.allows(method.since)", "True"):
         assert play_upgrade(ask_novel) == ["method session.novel is used too early"]
 
 
+@pytest.mark.mutant
 def test_calls_answers_and_commands_that_the_previous_release_lacks_are_noticed() -> None:
     async def scene(cluster: Cluster) -> None:
         await cluster.restart(3)
@@ -135,6 +138,7 @@ def test_calls_answers_and_commands_that_the_previous_release_lacks_are_noticed(
         assert set(play_upgrade(scene)) == {f"{form} is used too early" for form in lacking}
 
 
+@pytest.mark.mutant
 @pytest.mark.parametrize(
     ("column", "noticed"),
     [("b int", []), ("b int GENERATED ALWAYS AS (2 * a) VIRTUAL", ["the field Column.virtual is used too early"])],

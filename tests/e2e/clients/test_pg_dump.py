@@ -136,6 +136,7 @@ def test_a_database_goes_to_postgresql_and_back(server: ServerProcess, postgres:
     assert dump_of(postgres.port, "again") == there
 
 
+@pytest.mark.slow
 def test_a_whole_server_is_dumped(server: ServerProcess) -> None:
     with psycopg.connect(server.dsn, autocommit=True) as connection:
         connection.execute("CREATE ROLE clerk LOGIN CONNECTION LIMIT 5")

@@ -18,7 +18,6 @@ from bench.tpcc.schema import Scale
 from bench.tpcc.terminals import Load, run
 from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.partitions import Network, partitionable, read_only
-from tests.slow import slow_after
 
 pytestmark = pytest.mark.e2e
 
@@ -68,7 +67,8 @@ async def _load(connect: Connect) -> int:
     return constant
 
 
-@pytest.mark.parametrize("isolation", slow_after(1, ["read_committed", "serializable"]))
+@pytest.mark.slow
+@pytest.mark.parametrize("isolation", ["read_committed", "serializable"])
 def test_killing_the_controller_leaves_all_twelve_conditions(loaded: Loaded, isolation: str) -> None:
     def kill() -> None:
         controller = loaded.cluster.nodes[loaded.cluster.controller()]
@@ -78,6 +78,7 @@ def test_killing_the_controller_leaves_all_twelve_conditions(loaded: Loaded, iso
     _check(loaded, kill, isolation)
 
 
+@pytest.mark.slow
 def test_cutting_the_controller_off_leaves_all_twelve_conditions(loaded: Loaded) -> None:
     def cut() -> None:
         cluster, network = loaded.cluster, loaded.network

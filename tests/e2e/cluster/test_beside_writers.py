@@ -80,6 +80,7 @@ def writers(server: ServerProcess) -> Iterator[list[Writer]]:
         setup.execute("DROP TABLE moved")
 
 
+@pytest.mark.slow
 def test_writers_commit_while_rows_are_written_again(server: ServerProcess, writers: list[Writer]) -> None:
     with server.connect() as connection:
         for sql in CHANGES:

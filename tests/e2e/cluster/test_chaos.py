@@ -18,6 +18,7 @@ pytestmark = pytest.mark.e2e
 KINDS = ("kill the controller", "cut the controller", "pause", "split")
 
 
+@pytest.mark.slow
 def test_nothing_is_wrong_while_nodes_are_disturbed(tmp_path: Path) -> None:
     with partitionable() as network:
         run(tmp_path, network, nodes=3, rounds=4, seed=1, only=KINDS)

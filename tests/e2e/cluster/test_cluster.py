@@ -165,6 +165,7 @@ def test_clients_of_other_nodes_get_no_error_when_the_controller_is_lost(cluster
     cluster.verify()
 
 
+@pytest.mark.slow
 def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(own: ClusterProcesses) -> None:
     cluster = own
     cluster.settings["SHARDFORGE_REPLICATION_FACTOR"] = "5"
@@ -188,6 +189,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(own: ClusterProce
     assert [node.ended() for node in cluster.left] == [0, 0, 0, 0]
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_costs_no_more_than_a_reconnect(cluster: ClusterProcesses) -> None:
     with load(cluster) as clients:
         for node in list(cluster.nodes.values()):
@@ -225,6 +227,7 @@ def test_all_nodes_killed_come_back_and_one_at_another_port(cluster: ClusterProc
     cluster.verify()
 
 
+@pytest.mark.slow
 def test_a_node_that_was_given_up_stops_when_it_comes_back(own: ClusterProcesses) -> None:
     cluster = own
     cluster.settings |= STEADY  # a new controller would count the silence from the start

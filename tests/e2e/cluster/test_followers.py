@@ -48,6 +48,7 @@ def exists(connection: Connection, table: str) -> bool:
     return connection.execute("SELECT to_regclass(%s)", (table,)).fetchone() != (None,)
 
 
+@pytest.mark.slow
 def test_a_follower_reads_and_refuses_to_write(cluster: ClusterProcesses) -> None:
     controller = cluster.controller()
     with cluster.connect() as writer, follower(other_than(cluster, controller)) as reader:
@@ -175,6 +176,7 @@ def test_calls_are_answered_by_followers(cluster: ClusterProcesses) -> None:
         until(lambda: client.execute("SELECT a FROM called", settings=bounded).rows == [(1,)])
 
 
+@pytest.mark.slow
 def test_ddl_beside_followers(cluster: ClusterProcesses) -> None:
     """A table that is replaced, truncated and altered, each time in one transaction, always has its five rows."""
     controller = cluster.controller()

@@ -40,6 +40,7 @@ def loads_split(status: dict[str, Any]) -> list[str]:
     return [one["event"] for one in status["events"] if "for its load" in one["event"]]
 
 
+@pytest.mark.slow
 def test_a_shard_that_is_asked_much_is_split(cluster: ClusterProcesses) -> None:
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE big (id int PRIMARY KEY, amount int) WITH (sharding = 'hash')")

@@ -115,6 +115,7 @@ def test_an_observer_holds_everything_and_is_not_missed(cluster: ClusterProcesse
     cluster.verify()
 
 
+@pytest.mark.slow
 def test_voters_decide_alone(cluster: ClusterProcesses) -> None:
     observer = cluster.nodes[OBSERVER]
     port = int(observer.arguments[-1])

@@ -73,6 +73,7 @@ def check_minority(server: ServerProcess, table: str) -> None:
         assert past.execute(f"SELECT count(*) FROM {table}").fetchone() != (0,)
 
 
+@pytest.mark.slow
 def test_a_minority_reads_only_and_comes_back_by_itself(cluster: ClusterProcesses, network: Network) -> None:
     cluster.grow(3)
     with load(cluster, movers=1, appenders=2) as clients:

@@ -11,7 +11,7 @@ from tests.e2e.load import insist
 from tests.e2e.reshaping import ask, fill, kill_controller_before, shards_of, three_nodes, writing
 from tests.e2e.waiting import until
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 ROWS = 24_000
 SHARDS_MIN = 3
@@ -44,7 +44,7 @@ def test_shards_that_split_under_load_lose_no_row(cluster: ClusterProcesses) -> 
     assert has_all_rows(cluster)
 
 
-@pytest.mark.parametrize("step", [pytest.param("reshape.cut", marks=pytest.mark.slow), "conclude"])
+@pytest.mark.parametrize("step", ["reshape.cut", "conclude"])
 def test_the_controller_dies_in_mid_split(cluster: ClusterProcesses, step: str) -> None:
     """The next controller finishes a split whose cut was made. Either way, shards can be split afterwards."""
     before = starts_of(cluster)

@@ -199,6 +199,7 @@ def _dump(server: ServerProcess, database: str) -> list[str]:
     return lines
 
 
+@pytest.mark.slow
 def test_a_catalog_longer_than_a_request_is_restored(fresh: ServerProcess, tmp_path: Path) -> None:
     fresh.start()
     with connect(f"127.0.0.1:{fresh.port}") as database:

@@ -158,6 +158,7 @@ def test_writes_go_on_when_a_compaction_finds_damage_where_the_shard_is_led(clus
         assert cluster.verify()["complete"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("files", ["data/*.sst", "data/MANIFEST-*", "wal"])
 def test_the_controller_repairs_the_catalog_and_goes_on_leading(cluster: ClusterProcesses, files: str) -> None:
     controller = cluster.controller()
@@ -181,6 +182,7 @@ def test_the_controller_repairs_the_catalog_and_goes_on_leading(cluster: Cluster
         assert cluster.verify()["complete"]
 
 
+@pytest.mark.slow
 def test_damage_that_nobody_asks_for_is_found_in_the_background(cluster: ClusterProcesses) -> None:
     shard, leader = shard_of_data(cluster)
     follower = next(number for number in cluster.nodes if number not in (leader, cluster.controller()))

@@ -126,6 +126,7 @@ def writing(dsn):
         writer.result()
 
 
+@pytest.mark.slow
 def test_a_faithful_copy_has_no_findings_and_planted_differences_are_found(source, programs, fresh):
     fresh.start()
     migrate = ["migrate", source.dsn, "--host", fresh.advertised]

@@ -9,6 +9,7 @@ from tests.combinations import evaluation
 from tests.combinations.compare import Answer, agrees, compare
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
 def test_random_combinations_answer_as_postgresql_does() -> None:
     with beside_postgres() as (postgres, shardforge):
@@ -18,6 +19,7 @@ def test_random_combinations_answer_as_postgresql_does() -> None:
     assert counts["trigger calls"] > 100
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
 def test_random_statements_make_the_calls_that_postgresql_makes() -> None:
     with beside_postgres() as (postgres, shardforge):

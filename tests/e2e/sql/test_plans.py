@@ -8,6 +8,7 @@ from bench.servers import beside_postgres, postgres_folder
 from tests.plans.compare import compare
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
 def test_random_queries_answer_alike_with_every_plan_and_on_postgresql() -> None:
     with beside_postgres() as (postgres, shardforge):

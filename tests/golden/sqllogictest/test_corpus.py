@@ -11,6 +11,8 @@ from shardforge.errors import DatabaseError
 from tests.golden.sqllogictest.runner import Report, run_file
 from tests.inprocess import run_text, running_node, session_of
 
+pytestmark = pytest.mark.both_builds
+
 FILES = sorted(Path(__file__).parent.glob("*.test"))
 
 

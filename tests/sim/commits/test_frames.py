@@ -165,6 +165,7 @@ def test_callers_see_nothing_wrong(scene: Scene) -> None:
     play(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_build_without_the_rule_is_noticed(name: str) -> None:

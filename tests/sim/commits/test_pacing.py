@@ -134,6 +134,7 @@ def test_scene(scene) -> None:
     run_as_if_among_others(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_scene_notices(name: str) -> None:

@@ -271,6 +271,7 @@ def test_a_routed_change_acts_as_an_ordinary_one(scene: Scene) -> None:
     play(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS, ids=[one[0].__name__ for one in MUTANTS])
 def test_a_broken_rule_is_noticed(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:

@@ -120,6 +120,7 @@ def test_a_routed_query_sees_what_an_ordinary_one_does(scene: Scene) -> None:
     play(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS, ids=[one[0].__name__ for one in MUTANTS])
 def test_a_broken_rule_is_noticed(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:

@@ -206,6 +206,7 @@ def test_the_scene_holds(scene) -> None:
     play(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_build_is_noticed(name: str) -> None:

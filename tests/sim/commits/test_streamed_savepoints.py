@@ -88,6 +88,7 @@ def test_the_scene_holds(scene) -> None:
     play(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("scene", MUTANTS)
 def test_a_broken_build_is_noticed(scene) -> None:

@@ -179,6 +179,7 @@ def test_a_scene_holds(scene) -> None:
     run_scene(scene, shards=1)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("scene", MUTANTS)
 def test_a_broken_build_is_noticed(scene) -> None:

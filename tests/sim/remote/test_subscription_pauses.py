@@ -64,7 +64,7 @@ def test_the_snapshots_are_equal_while_nodes_crash(compared):
     assert compared
 
 
-@pytest.mark.slow
+@pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_pause_that_leaves_earlier_transactions_open_is_noticed(compared):
     with mutated(Applier._pause_before, "if self._opened_ns:", "if False:"):

@@ -106,6 +106,7 @@ def test_work_does_not_stop_amid_a_call_that_may_be_of_compiled_code():
     assert not module("sql.bind.x")["calling"](lambda: alarm.may_stop(sys._getframe(1)))
 
 
+@pytest.mark.interpreted
 async def test_a_statement_that_is_stopped_at_every_place_has_its_result(monkeypatch):
     monkeypatch.setattr(alarm, "GRACE_SECONDS", alarm.RETRY_SECONDS)
     monkeypatch.setattr(alarm.Alarm._set, "__defaults__", (alarm.RETRY_SECONDS,))

@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from unittest.mock import patch
 
+import pytest
+
 from shardforge.ids import META_SHARD
 from shardforge.node import Node
 from shardforge.storage.memory import MemoryEngine
@@ -35,6 +37,7 @@ def spoil(node: Node) -> None:
         replica.cache.clear()
 
 
+@pytest.mark.interpreted
 @given_by(on_calm_three)
 async def test_transactions_wait_for_damaged_data_and_go_on(three: Three):
     node = await three.controller()

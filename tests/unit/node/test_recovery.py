@@ -118,6 +118,7 @@ def test_a_pin_in_any_directory_counts_as_a_raise_of_the_version(tmp_path: Path)
         assert survey.directory.version == VersionState.at(NEWEST)
 
 
+@pytest.mark.interpreted
 def test_no_timestamp_is_given_twice_though_the_meta_shard_was_behind(tmp_path: Path, monkeypatch) -> None:
     behind, ahead = tmp_path / "behind", tmp_path / "ahead"
     asyncio.run(write(behind, b"old"))

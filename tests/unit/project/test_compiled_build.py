@@ -150,7 +150,8 @@ def test_no_interpreted_class_derives_from_a_compiled_one_that_forbids_it() -> N
                 assert not natives, f"{found.name}.{name} needs its module compiled"
 
 
-@pytest.mark.skipif(COMPILED, reason="tested with the source")
+@pytest.mark.slow
+@pytest.mark.interpreted
 def test_types_are_right_where_pip_builds(tmp_path: Path) -> None:
     """That environment has few libraries. An error there makes the build of everybody who installs a plain one."""
     tmp_path.joinpath("msgspec").symlink_to(Path(msgspec.__file__).parent)

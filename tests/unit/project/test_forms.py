@@ -21,6 +21,7 @@ ADDED_FIELDS: set[str] = set()
 """Fields of descriptors that the previous release lacks, such as "Column.virtual". Each waits for the gate."""
 
 
+@pytest.mark.interpreted
 def test_every_form_of_the_previous_release_has_only_grown() -> None:
     now = forms()
     changed = [name for name, shape in PREVIOUS.items() if not fits(shape, now.get(name))]

@@ -13,6 +13,8 @@ from shardforge.server.pgwire.extended import Extended
 from tests.asynchronous import given_by
 from tests.wire import SYNC, Wire, bind, execute, parse, query, with_node
 
+pytestmark = pytest.mark.interpreted
+
 READ = (parse("SELECT v FROM t WHERE id = $1"), bind(values=[b"1"]), execute(), SYNC)
 
 
@@ -25,7 +27,6 @@ def failures(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) 
     return fast_paths.failures
 
 
-@pytest.mark.interpreted
 @given_by(with_node)
 async def test_each_failure_is_counted_and_its_place_is_logged_once(node: Node, *, monkeypatch, caplog) -> None:
     try_run, calls = Extended.try_run, []

@@ -66,6 +66,7 @@ def test_others_have_turns_while_it_is_read(parse, parts, expected, pacer):
     assert pacer.yields >= 10 or expected == "22P02"
 
 
+@pytest.mark.interpreted
 def test_a_shortened_number_is_the_same_number(monkeypatch):
     monkeypatch.setattr(long_numbers, "DIGITS_MAX", 6)
     monkeypatch.setattr(sliced, "SMALL", 3)

@@ -145,12 +145,14 @@ def test_no_piece_begins_with_a_character_that_joins_the_previous() -> None:
             assert all(map(normalization._joins_the_previous, unicodedata.normalize("NFD", char)[1:])), char
 
 
+@pytest.mark.interpreted
 def test_escapes_of_bytea_across_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sliced, "SMALL", 7)
     for shift in range(8):
         assert binary.decode_escaped("x" * shift + r"\\\\\\\001\\001\002" * 3) == b"x" * shift + b"\\\\\\\1\\001\2" * 3
 
 
+@pytest.mark.interpreted
 def test_base64_as_postgresql_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
     assert encoding.encode_base64(b"a" * 57) == "YWFh" * 19 + "\n"
     monkeypatch.setattr(sliced, "STRETCH", 3)

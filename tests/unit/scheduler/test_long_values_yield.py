@@ -117,6 +117,7 @@ def test_one_long_token_is_read_on_a_thread(name, text, expected, pacer, monkeyp
     assert pacer.threads
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("module", [hstore, jsonpath, ranges, textsearch])
 def test_tokens_of_a_long_text_are_those_of_a_short_one(module, monkeypatch):
     draw = random.Random(3)

@@ -6,6 +6,8 @@ import pytest
 
 from shardforge.scheduler import sliced
 
+pytestmark = pytest.mark.interpreted
+
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -48,6 +48,7 @@ async def test_statements_are_counted_without_their_constants_over_all_nodes():
         assert await there.fetchval("SELECT stats_reset > pg_postmaster_start_time() FROM pg_stat_statements_info")
 
 
+@pytest.mark.interpreted
 def test_rare_statements_make_room(monkeypatch):
     monkeypatch.setattr(statement_tallies, "STATEMENTS_MAX", 40)
     table = StatementTable()

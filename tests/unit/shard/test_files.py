@@ -210,6 +210,7 @@ def test_damage_of_a_snapshot_under_way_is_told(tmp_path: Path) -> None:
     directory.close()
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("owner", "step", "wins"),
     [

@@ -62,6 +62,7 @@ async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(tmp_path
         directory.close()
 
 
+@pytest.mark.interpreted
 async def test_a_snapshot_has_the_state_of_its_entry_while_a_thread_writes(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(fragments, "FRAGMENT_BYTES", len(LARGE))  # so that the value is one entry
     offered = []

@@ -315,6 +315,7 @@ async def test_an_engine_that_takes_no_writes_stops_commits_and_nothing_else(tmp
     data.close()
 
 
+@pytest.mark.interpreted
 async def test_an_engine_that_refuses_to_write_is_opened_again_and_has_everything(tmp_path, monkeypatch):
     monkeypatch.setattr(reopening, "PAUSES", (0.01, 0.01))
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
@@ -406,6 +407,7 @@ async def test_an_engine_that_a_compaction_stopped_gets_from_the_log_what_was_on
     blocking.close()
 
 
+@pytest.mark.interpreted
 async def test_a_log_whose_sync_failed_is_opened_again_when_the_disk_is_well(tmp_path, monkeypatch):
     monkeypatch.setattr(reopening, "PAUSES", (0.01,))
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)

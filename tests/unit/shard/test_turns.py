@@ -9,6 +9,8 @@ import pytest
 from shardforge.shard.pacing import STEP_NS, TICK_NS, next_gap_ns
 from shardforge.shard.turns import PATIENCE_NS, Turns
 
+pytestmark = pytest.mark.interpreted
+
 ITERATION_NS = 100_000
 
 

@@ -37,7 +37,7 @@ def shared() -> SharedMemory:
     return SharedMemory(8 << 20, 8 << 20)
 
 
-@pytest.fixture(params=["memory", "rocksdb", "pieces"])
+@pytest.fixture(params=["memory", "rocksdb", pytest.param("pieces", marks=pytest.mark.interpreted)])
 def open_engine(
     request: pytest.FixtureRequest, shared: SharedMemory, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Open]:
@@ -465,6 +465,7 @@ def hidden(engine: RocksEngine) -> list[bytes]:
     return keys_of(engine.scan_stubs(b"\xff", b"\xff\xff"))
 
 
+@pytest.mark.interpreted
 def test_a_large_value_goes_with_all_its_pieces(
     tmp_path: Path, shared: SharedMemory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -488,6 +489,7 @@ def test_a_large_value_goes_with_all_its_pieces(
     engine.close()
 
 
+@pytest.mark.interpreted
 def test_a_large_write_shows_at_its_last_step(
     tmp_path: Path, shared: SharedMemory, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -47,6 +47,7 @@ def test_overlapping_files_are_cut_where_their_bytes_balance(tmp_path: Path, com
     engine.close()
 
 
+@pytest.mark.interpreted
 def test_large_values_count_where_their_keys_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sliced, "PIECE", 20_000)
     engine = RocksEngine(tmp_path / "data", MEMORY)

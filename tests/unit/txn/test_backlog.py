@@ -11,6 +11,7 @@ from shardforge.storage.spill import SpillSpace
 from shardforge.txn.feeds import backlog as backlogs
 from shardforge.txn.feeds import change_watcher
 from shardforge.txn.feeds.backlog import Backlog
+from tests.slow import slow_after
 
 END = 1 << 60, b""
 
@@ -20,7 +21,7 @@ def little_memory(monkeypatch):
     monkeypatch.setattr(change_watcher, "HINTS_MAX", 100)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", slow_after(1, range(5)))
 async def test_any_range_is_that_of_the_sorted_hints(seed, tmp_path):
     chance, space = random.Random(seed), SpillSpace(tmp_path)
     backlog, known, position = Backlog(space), SortedSet(), 0

@@ -12,6 +12,7 @@ from shardforge.shard.leader import key_spans
 from shardforge.shard.leader.key_spans import KeySpans
 from shardforge.sql.session.copy import bulk
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.slow import slow_after
 from tests.unit.sql.bulk.test_copy import copied
 from tests.unit.txn.test_streamed import at_rest, leaders, store_of
 
@@ -104,7 +105,7 @@ def statements(random):
         yield from (random.choice(["COMMIT", "COMMIT", "ROLLBACK"]), "TABLE t", "TABLE child")
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", slow_after(1, range(4)))
 async def test_random_statements_answer_as_with_row_locks(seed):
     strategy, small = ("hash", "range")[seed % 2], {"transaction_stream_size": 1, "transaction_row_locks": 1 + seed}
     async with node_with(strategy) as plain, node_with(strategy, **small) as escalating:

@@ -108,6 +108,7 @@ async def test_a_row_with_very_many_versions_is_swept_in_several_commands_and_it
         assert table.versions() == []
 
 
+@pytest.mark.interpreted
 async def test_garbage_that_was_noted_before_a_split_is_collected_in_both_shards(monkeypatch):
     monkeypatch.setattr(garbage, "SORTED_A_TURN", 100)
     async with running_node() as node:

@@ -11,6 +11,7 @@ from shardforge.storage.spill import SpillSpace
 from shardforge.storage.spill_table import SpillTable
 from shardforge.txn.bulk import streaming
 from tests.inprocess import run, session_of
+from tests.slow import slow_after
 from tests.unit.txn.test_escalation import TABLE, node_with
 from tests.unit.txn.test_streamed import at_rest, store_of
 
@@ -90,7 +91,7 @@ async def answer(session, statement):
     return rows
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", slow_after(1, range(4)))
 async def test_random_statements_answer_as_in_memory(seed, monkeypatch):
     monkeypatch.setattr(streaming, "KEYS_A_STEP", 7)
     small = {"transaction_stream_size": (1, 9000)[seed % 2], "transaction_row_locks": (2, 1000, 15)[seed % 3]}

@@ -186,6 +186,7 @@ def test_what_was_removed_is_refused_and_never_missed(monkeypatch: pytest.Monkey
     followed(test)
 
 
+@pytest.mark.interpreted
 def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("shardforge.txn.stale.store.WAIT_SECONDS", 0.05)
 

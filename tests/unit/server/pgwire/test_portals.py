@@ -7,6 +7,8 @@ import pytest
 from shardforge.node import Node
 from tests.wire import SYNC, Wire, bind, close, describe, execute, parse, query, with_node
 
+pytestmark = pytest.mark.both_builds
+
 TEN = parse("SELECT * FROM generate_series(1, 10)", "ten")
 ABORTED = "ERROR 25P02 current transaction is aborted, commands ignored until end of transaction block"
 

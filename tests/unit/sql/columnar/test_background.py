@@ -166,6 +166,7 @@ def test_more_changes_than_the_feed_keeps_are_found_by_a_worker(monkeypatch, ins
     assert inserted == [ROWS, 180]
 
 
+@pytest.mark.interpreted
 def test_after_a_restart_only_what_has_changed_is_copied(tmp_path, inserted):
     on_node(doing(*LOAD, REPORT, "UPDATE sale SET amount = 5 WHERE id <= 3", REPORT), tmp_path)
 

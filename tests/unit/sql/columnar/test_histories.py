@@ -12,6 +12,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.columnar import filling, keeper
 from tests.inprocess import MEMORY, run, run_text, running_node, session_of
 from tests.peers import run as run_on
+from tests.slow import slow_after
 
 CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=20, wait_ms=60_000))
 SEEDS = int(os.environ.get("COLUMNS_SEEDS", "3"))
@@ -97,7 +98,7 @@ class History:
                 await self.compare(self.random.choice((self.writer, self.reader)))
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", slow_after(1, range(SEEDS)))
 def test_columns_agree_with_rows_after_writes_definitions_and_cancelled_queries(seed, monkeypatch):
     monkeypatch.setattr(keeper, "TICK_SECONDS", 0.02)
     monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.05)

@@ -18,6 +18,7 @@ TABLES = """
     INSERT INTO u SELECT g, -g FROM generate_series(1, 300) g"""
 
 
+@pytest.mark.interpreted
 async def test_only_the_rows_that_get_to_a_subquery_are_read_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
     batches: set[tuple[int, ...]] = set()
     read = ReadAhead._points

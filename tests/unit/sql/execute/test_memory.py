@@ -97,6 +97,7 @@ def test_a_single_row_may_be_larger_than_the_work_memory() -> None:
         account.hold([row])
 
 
+@pytest.mark.interpreted
 async def test_rows_that_cannot_be_spilled_wait_for_memory_and_then_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     budget = Budget(10 * MIB)
     first, second = account_on(budget), account_on(budget)

@@ -212,6 +212,7 @@ def test_only_rows_that_pass_count() -> None:
     assert max(len(page) for page in found) == 2
 
 
+@pytest.mark.interpreted
 def test_bytes_of_rows_that_do_not_pass_end_a_page_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "SIFTED_BYTES_MAX", 1_000)
     found = asyncio.run(pages(lambda _: lambda key, value: False, reverse=False, rows_max=1))

@@ -159,6 +159,7 @@ def leave_little(node, monkeypatch):
     node.instance.budget.limit = LITTLE
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize(
     "definitions",
     [
@@ -174,6 +175,7 @@ async def test_what_cannot_go_to_a_file_is_refused_when_the_node_has_no_room(def
         assert (await failure(session, f"UPDATE p SET id = {MIRRORED}")).sqlstate == "53200"
 
 
+@pytest.mark.interpreted
 async def test_a_plan_with_deferred_checks_counts_once(monkeypatch):
     monkeypatch.setattr(deferral, "FEW_TASKS", 0)
     async with running_node() as node:

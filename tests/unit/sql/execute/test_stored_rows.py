@@ -15,6 +15,8 @@ from shardforge.sql.session.session import Session
 from shardforge.storage.rows.packing import packing_of
 from tests.inprocess import run, running_node, session_of
 
+pytestmark = pytest.mark.both_builds
+
 SCHEMA = (
     "CREATE TABLE town (id int PRIMARY KEY, name text, area numeric, founded date, port bool)",
     "INSERT INTO town SELECT n, 'town ' || n, n * 1.5, date '1900-01-01' + n, n > 2 FROM generate_series(1, 6) n",

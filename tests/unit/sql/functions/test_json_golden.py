@@ -9,6 +9,8 @@ import pytest
 from shardforge.sql.types import registry as types
 from tests.golden.calls import Settings, call, cases, check, type_oid
 
+pytestmark = pytest.mark.both_builds
+
 SETTINGS = Settings()
 
 

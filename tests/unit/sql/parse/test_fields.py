@@ -25,6 +25,8 @@ from shardforge.sql.session.session import Session
 from tests.inprocess import run_prepared, running_node, session_of
 from tests.paths import ROOT
 
+pytestmark = pytest.mark.interpreted
+
 SAMPLES = [
     (line.partition(" -- ")[0], line.partition(" -- ")[2])
     for line in Path(__file__).with_name("clauses.sql").read_text().splitlines()

@@ -48,6 +48,7 @@ async def test_every_replica_identity_and_layout_follows_random_transactions():
         await both.same(*shapes)
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize(("count", "function"), [(3, "lower"), (700, "lower"), (3, "public.own")])
 async def test_a_unique_value_is_given_up_before_another_row_takes_it_also_without_a_journal(
     monkeypatch, count, function

@@ -171,6 +171,7 @@ async def test_many_more_changes_than_it_remembers(
     assert [e.timestamp for e in found] == sorted(e.timestamp for e in found)
 
 
+@pytest.mark.interpreted
 @given_by(play, shards=2)
 async def test_a_feed_that_meets_damage_goes_on_where_another_node_leads(
     node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch

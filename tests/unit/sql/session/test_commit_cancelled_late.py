@@ -40,6 +40,7 @@ async def test_it_is_answered_when_the_other_nodes_have_heard():
         assert await run(session_of(node), "SELECT id FROM t") == [(1,)]
 
 
+@pytest.mark.interpreted
 async def test_where_they_take_long_the_outcome_is_said_to_be_unknown(monkeypatch):
     monkeypatch.setattr(undecided, "DECISION_SECONDS", 0.01)
     async with running_node() as node:

@@ -15,6 +15,8 @@ from shardforge.sql.session.copy.format import CopyFormat, LargeFieldError, head
 from shardforge.sql.session.copy.lines import LineReader
 from shardforge.sql.types.encodings import encode
 
+pytestmark = pytest.mark.interpreted
+
 TEXT = CopyFormat()
 CSV = CopyFormat(csv=True, delimiter=",", null="")
 FORMS = (

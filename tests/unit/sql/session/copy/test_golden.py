@@ -48,6 +48,7 @@ async def answer(session: Session, case: dict[str, Any], step: int) -> dict[str,
         await run(session, "ROLLBACK")
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("large", [False, True])
 @pytest.mark.parametrize("step", [3, 1000])
 def test_streams_are_read_as_postgresql_reads_them(step: int, large: bool, monkeypatch: pytest.MonkeyPatch) -> None:

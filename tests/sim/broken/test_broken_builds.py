@@ -62,7 +62,7 @@ def _without_key_share(table: LockTable, key: bytes, txn: int, strength: int) ->
 
 MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     "an fsync that does nothing": (
-        {"workload": "counter", "faults": ("power",)},
+        {"workload": "counter", "faults": ("power",), "by": "judge: nobody served"},  # even the table is lost
         patch.object(MemoryLog, "sync", lambda log: log.last_index),
     ),
     "readers that ignore pending commits": (
@@ -78,11 +78,11 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
         patch.object(commit_key, "claim", _claim_and_forget),
     ),
     "a feed that resolves over commits under way": (
-        {"workload": "fed-bank", "faults": ("slow-disk",)},
+        {"workload": "fed-bank", "faults": ("slow-disk",), "by": "the sum at a resolved timestamp"},
         patch.object(watches, "_pending_in_spans", lambda *_: []),
     ),
     "a catalog that does not move on": (
-        {"workload": "followed", "minutes": 0.2},
+        {"workload": "followed", "minutes": 0.2, "by": "in all, and 0 rows"},
         patch.object(StaleCatalog, "_changed", lambda catalog, _timestamp: not catalog._as_of),
     ),
     "no validation of what was read": (
@@ -168,6 +168,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
 """The run that notices each, and what is broken."""
 
 
+@pytest.mark.mutant
 @pytest.mark.parametrize("name", MUTANTS)
 @pytest.mark.interpreted
 def test_a_broken_build_is_noticed(name: str) -> None:

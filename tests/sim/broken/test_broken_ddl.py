@@ -173,6 +173,7 @@ def test_the_scene_passes(scene):
     run_scene(scene)
 
 
+@pytest.mark.mutant
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_scene_notices_the_mutant(name):

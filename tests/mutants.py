@@ -1,0 +1,75 @@
+"""A plugin of pytest that runs a mutant only when something that it depends on has changed.
+
+A mutant is a test that breaks the product on purpose, and expects the simulator to notice. It tests the tests, so it
+seldom has news. With `--mutants-since COMMIT`, every mutant still applies its patch, which fails if the code has moved
+on. It goes on to its simulation only if one of these differs from that commit: the simulator, the test's file, or a
+module that this file imports.
+"""
+
+from __future__ import annotations
+
+import inspect
+import subprocess
+from collections.abc import Iterator
+from functools import cache
+from types import ModuleType
+from unittest.mock import patch
+
+import pytest
+
+from tests.paths import ROOT
+
+SIMULATOR = "src/shardforge/sim/"
+
+
+class PatchApplied(BaseException):
+    """Ends a mutant where its simulation would begin. The test's own `pytest.raises` does not catch it."""
+
+
+@cache
+def changed_files(commit: str) -> frozenset[str] | None:
+    """The files that differ from a commit, or are new. None if git cannot tell."""
+    found: list[str] = []
+    for question in (("diff", "--name-only", "--relative", commit), ("ls-files", "--others", "--exclude-standard")):
+        try:
+            found += subprocess.check_output(("git", *question), cwd=ROOT, text=True).splitlines()
+        except (OSError, subprocess.CalledProcessError):
+            return None
+    return frozenset(found)
+
+
+def files_used_by(module: ModuleType) -> set[str]:
+    """The module's own file, and those from which it has imported anything."""
+    used = {module, *filter(None, map(inspect.getmodule, vars(module).values()))}
+    paths = [one.__name__.replace(".", "/") for one in used]
+    return {f"{'src/' * path.startswith('shardforge')}{path}.py" for path in paths}
+
+
+def is_due(module: ModuleType, changed: frozenset[str] | None) -> bool:
+    """Whether the mutants of a test file have to run."""
+    if changed is None:
+        return True
+    return any(file.startswith(SIMULATOR) for file in changed) or not changed.isdisjoint(files_used_by(module))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Function) -> Iterator[None]:
+    since = item.config.option.mutants_since
+    if not since or not item.get_closest_marker("mutant") or is_due(item.module, changed_files(since)):
+        return (yield)
+    try:
+        with patch("shardforge.sim.run.SimLoop", side_effect=PatchApplied):
+            return (yield)
+    except PatchApplied:
+        item.user_properties.append(("mutant", "only applied"))
+
+
+def pytest_report_teststatus(report: pytest.TestReport) -> tuple[str, str, str] | None:
+    """A mutant that has not run is not counted as passed."""
+    if report.when == "call" and report.passed and ("mutant", "only applied") in report.user_properties:
+        return "mutants only applied", "m", "ONLY APPLIED"
+    return None
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--mutants-since", metavar="COMMIT", help="run only the mutants whose code differs from COMMIT")

@@ -1,0 +1,70 @@
+"""The plugins of these tests: the account of processor time, the choice of mutants, the check of patches."""
+
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from shardforge.scheduler import sliced
+from shardforge.shard.leader import garbage
+from shardforge.shard.lease import Lease
+from shardforge.sql.ddl.tables import alter_options
+from shardforge.telemetry.counters import COMPILED
+from tests import costs, mutants
+from tests.paths import ROOT
+from tests.sim import test_splits
+
+
+def test_every_folder_of_tests_has_a_budget():
+    folders = {file.relative_to(ROOT).parts[1] for file in ROOT.glob("tests/*/**/test_*.py")}
+    assert set(costs.budgets()) == {f"tests/{folder}" for folder in folders}
+
+
+def test_the_account_names_a_folder_that_is_over_its_budget_and_ten_files():
+    files = Counter({f"tests/unit/sql/test_{n}.py": n for n in range(12)} | {"tests/sim/test_a.py": 5})
+    lines = [line.split(maxsplit=2) for line in costs.summary(files, {"tests/unit": 60, "tests/sim": 5})]
+    assert [" ".join(line[2].split()) for line in lines[:2]] == [
+        "tests/unit OVER its budget is 60 s",
+        "tests/sim its budget is 5 s",
+    ]
+    assert [line[0] for line in lines[:3]] == ["66", "5", "71"]
+    assert [line[0] for line in lines[5:]] == ["11", "10", "9", "8", "7", "6", "5", "5", "4", "3"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells the time of living processes")
+def test_the_time_of_a_living_child_counts():
+    program = "import time\nwhile time.process_time() < 0.3: pass\nprint(flush=True)\ninput()"
+    before = costs.processor_seconds()
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        child.stdout.readline()
+        assert costs.processor_seconds() - before > 0.25
+        child.communicate(b"\n")
+
+
+@pytest.mark.parametrize(
+    ("changed", "is_due"),
+    [
+        ("src/shardforge/shard/leader/service.py", True),  # it has the function that a mutant changes
+        ("src/shardforge/sim/network.py", True),
+        ("tests/sim/scenes.py", True),
+        ("tests/sim/test_splits.py", True),
+        ("src/shardforge/cli/main.py", False),
+        ("tests/sim/test_merges.py", False),
+    ],
+)
+def test_a_mutant_runs_when_its_code_its_scene_or_the_simulator_has_changed(changed, is_due):
+    assert mutants.is_due(test_splits, frozenset({changed})) is is_due
+
+
+def test_all_mutants_run_when_git_cannot_tell_what_has_changed():
+    assert mutants.is_due(test_splits, mutants.changed_files("no such commit"))
+
+
+@pytest.mark.skipif(not COMPILED, reason="not the compiled build")
+def test_a_patch_that_the_compiled_build_would_ignore_fails(monkeypatch):
+    for owner, name in ((sliced, "PIECE"), (garbage, "STONES_US"), (garbage, "note_superseded"), (Lease, "held")):
+        with pytest.raises(pytest.fail.Exception, match="mark the test as interpreted"):
+            monkeypatch.setattr(owner, name, None)
+    monkeypatch.setattr(garbage, "QUEUE_MAX", 0)
+    monkeypatch.setattr(alter_options, "_check_shard_column", None)
