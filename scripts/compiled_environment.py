@@ -18,6 +18,7 @@ import venv
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from subprocess import PIPE, STDOUT
 from typing import Final
 
 PLAIN: Final = Path(".venv")
@@ -78,13 +79,16 @@ def _install(wheel: Path, scratch: Path) -> None:
 
 def _run(command: list[Path | str], scratch: Path) -> None:
     """Run a step in a process group of its own, so that an interruption ends the compiler's processes too."""
-    step = subprocess.Popen(command, env={**os.environ, "TMPDIR": str(scratch)}, process_group=0)
-    try:
-        step.wait()
-    finally:
-        with suppress(ProcessLookupError):  # all of them have ended
-            os.killpg(step.pid, signal.SIGKILL)
-        step.wait()
+    environment = {**os.environ, "TMPDIR": str(scratch)}
+    with subprocess.Popen(command, env=environment, stdout=PIPE, stderr=STDOUT, text=True, process_group=0) as step:
+        assert step.stdout is not None, "a pipe"
+        try:
+            sys.stderr.writelines(step.stdout)
+        except BaseException:
+            with suppress(ProcessLookupError):  # all of them have ended
+                os.killpg(step.pid, signal.SIGKILL)
+            step.stdout.read()  # the pipe ends with the last of them, and only then may their files be removed
+            raise
     if step.returncode:
         raise subprocess.CalledProcessError(step.returncode, str(command[0]))
 

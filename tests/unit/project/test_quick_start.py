@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from scripts import quick_start
+from tests.e2e.waiting import until
 from tests.paths import ROOT
 
 PROGRAMS = {
@@ -104,7 +105,8 @@ def test_a_source_that_was_edited_during_the_build_is_compiled_again(project):
     first = project.start()
     project.compiler()
     edited = project.folder / "src" / "module.py"
-    os.utime(edited, ns=(0, (project.folder / "begun").stat().st_mtime_ns + 10_000_000))  # a tick of the files' clock
+    [began] = project.folder.glob("build/*/began")
+    until(lambda: edited.touch() or edited.stat().st_mtime_ns > began.stat().st_mtime_ns)  # the files' clock is coarse
     project.finish_compiling()
     await_line(first, quick_start.COMPILED)
     assert project.start().stdout.readline() == "plain start\n"
@@ -125,7 +127,7 @@ def test_the_compiler_ends_with_the_node_and_leaves_nothing_unfinished(project, 
     end(process)
     assert process.wait() == status
     assert quick_start.INTERRUPTED in process.stderr.read()
-    assert not runs(compiler)
+    until(lambda: not runs(compiler))
     assert project.made() == {"lock", "compiler.log"}
 
 
