@@ -31,9 +31,15 @@ def test_shards_that_move_lose_nothing(seed: int) -> None:
 
 @pytest.mark.slow
 def test_a_shard_moves_under_every_fault() -> None:
-    reports = [simulate(seed, minutes=MINUTES, workload="bank", nodes=5) for seed in (2, 4, 10)]
-    assert not any(report.violations for report in reports), reports
-    assert any(report.moves for report in reports), reports
+    """Few seeds move a shard, and any change of timing changes which. So the runs go on until one has."""
+    moves = 0
+    for seed in range(40):
+        report = simulate(seed, minutes=MINUTES, workload="bank", nodes=5)
+        assert not report.violations, report
+        moves += report.moves
+        if moves and seed >= 2:
+            break
+    assert moves
 
 
 @pytest.mark.slow
