@@ -74,6 +74,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         items.sort(key=lambda item: files[item.path])
 
 
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """`TEST_REPEATS=500` runs each test that often, in search of a race."""
+    if repeats := int(os.environ.get("TEST_REPEATS", "0")):
+        metafunc.fixturenames.append("repetition")
+        metafunc.parametrize("repetition", range(repeats))
+
+
 def pytest_configure() -> None:
     gc.set_threshold(5_000)
 
