@@ -13,7 +13,6 @@ import signal
 import subprocess
 import sys
 import sysconfig
-import tempfile
 import venv
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -24,6 +23,7 @@ from typing import Final
 PLAIN: Final = Path(".venv")
 FAST: Final = Path(".venv-compiled")
 BUILD: Final = Path("build")
+SCRATCH: Final = BUILD / "scratch"
 READY: Final = FAST / ".ready"
 """It exists once the environment is whole. Its time is that at which the build began to read the source."""
 ENDING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -38,21 +38,58 @@ def is_current() -> bool:
     return max(path.stat().st_mtime_ns for path in inputs) <= READY.stat().st_mtime_ns
 
 
+class Steps:
+    """Runs the programs of a build. A signal ends the one that runs, with all its processes, and lets no other begin.
+
+    The handler raises nothing. An exception could strike while a program is being started, and would leave it running.
+    """
+
+    def __init__(self, scratch: Path) -> None:
+        self._environment = {**os.environ, "TMPDIR": str(scratch)}
+        self._group = 0
+        self._signal = 0
+
+    def interrupt(self, number: int, _frame: object = None) -> None:
+        """The handler of signals."""
+        self._signal = number
+        if self._group:
+            with suppress(ProcessLookupError):  # all of its processes have ended
+                os.killpg(self._group, signal.SIGKILL)
+
+    def run(self, *command: Path | str) -> None:
+        """Raises SystemExit if the program fails, or the build is interrupted."""
+        with subprocess.Popen(command, env=self._environment, stdout=PIPE, stderr=STDOUT, process_group=0) as step:
+            assert step.stdout is not None, "a pipe"
+            self._group = step.pid
+            if self._signal:
+                self.interrupt(self._signal)
+            for line in step.stdout:  # the pipe ends with the last process, and only then may their files be removed
+                os.write(sys.stderr.fileno(), line)
+            self._group = 0
+        if self._signal:
+            sys.exit(128 + self._signal)
+        if step.returncode:
+            sys.exit(f"{command[0]} has failed with status {step.returncode}.")
+
+
 def build() -> None:
-    """Bring the environment up to date. Raises CalledProcessError when a step fails."""
+    """Bring the environment up to date. Raises SystemExit if that fails."""
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # while it waits for the lock, there is nothing to clean up
     with _only_build():
         if is_current():
             return
-        with tempfile.TemporaryDirectory(dir=BUILD) as name:
-            scratch = Path(name).resolve()
-            began = scratch / "began"
-            began.touch()
-            try:
-                _run([PLAIN / "bin" / "hatchling", "build", "--target", "wheel", "--directory", scratch], scratch)
-                _install(next(scratch.glob("*.whl")), scratch)
-                shutil.move(began, READY)
-            finally:
-                _remove_unfinished()
+        steps = Steps(SCRATCH.resolve())
+        for ending in ENDING_SIGNALS:
+            signal.signal(ending, steps.interrupt)
+        _remove_unfinished()  # what kill -9 has left
+        SCRATCH.mkdir()
+        try:
+            (began := SCRATCH / "began").touch()
+            steps.run(PLAIN / "bin" / "hatchling", "build", "--target", "wheel", "--directory", SCRATCH)
+            _install(next(SCRATCH.glob("*.whl")), steps)
+            shutil.move(began, READY)
+        finally:
+            _remove_unfinished()
 
 
 @contextmanager
@@ -68,53 +105,23 @@ def _only_build() -> Iterator[None]:
         yield
 
 
-def _install(wheel: Path, scratch: Path) -> None:
+def _install(wheel: Path, steps: Steps) -> None:
     READY.unlink(missing_ok=True)
     venv.create(FAST, clear=True, symlinks=True)
     libraries = Path(sysconfig.get_path("purelib", "venv", {"base": str(FAST)}))
     (libraries / "libraries.pth").write_text(sysconfig.get_path("purelib") + "\n", encoding="utf-8")
-    install = [PLAIN / "bin" / "uv", "pip", "install", "--quiet", "--compile-bytecode", "--no-deps"]
-    _run([*install, "--python", FAST, wheel], scratch)
-
-
-def _run(command: list[Path | str], scratch: Path) -> None:
-    """Run a step in a process group of its own, so that an interruption ends the compiler's processes too."""
-    environment = {**os.environ, "TMPDIR": str(scratch)}
-    with subprocess.Popen(command, env=environment, stdout=PIPE, stderr=STDOUT, text=True, process_group=0) as step:
-        assert step.stdout is not None, "a pipe"
-        try:
-            sys.stderr.writelines(step.stdout)
-        except BaseException:
-            with suppress(ProcessLookupError):  # all of them have ended
-                os.killpg(step.pid, signal.SIGKILL)
-            step.stdout.read()  # the pipe ends with the last of them, and only then may their files be removed
-            raise
-    if step.returncode:
-        raise subprocess.CalledProcessError(step.returncode, str(command[0]))
+    install = ("pip", "install", "--quiet", "--compile-bytecode", "--no-deps")
+    steps.run(PLAIN / "bin" / "uv", *install, "--python", FAST, wheel)
 
 
 def _remove_unfinished() -> None:
     for unfinished in BUILD.glob("compiled/*/objects/*.new"):
         unfinished.unlink()
+    if SCRATCH.exists():
+        shutil.rmtree(SCRATCH)
     if FAST.exists() and not READY.exists():
         shutil.rmtree(FAST)
 
 
-def _end(number: int, _frame: object) -> None:
-    for ending in ENDING_SIGNALS:
-        signal.signal(ending, signal.SIG_IGN)  # a second Ctrl-C must not interrupt the cleaning
-    sys.exit(128 + number)
-
-
-def main() -> None:
-    """Build, until a signal ends it."""
-    for ending in ENDING_SIGNALS:
-        signal.signal(ending, _end)
-    try:
-        build()
-    except subprocess.CalledProcessError as error:
-        sys.exit(str(error))
-
-
 if __name__ == "__main__":
-    main()
+    build()

@@ -56,8 +56,12 @@ def run_beside_compiler(arguments: list[str]) -> int:
     # The terminal sends these to the command too, which decides what they mean.
     for from_terminal in (signal.SIGINT, signal.SIGHUP):
         signal.signal(from_terminal, lambda *_: None)
+    early: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, _: early.append(number))
     command = subprocess.Popen([PLAIN / "bin" / "shardforge", *arguments])
     signal.signal(signal.SIGTERM, lambda *_: command.terminate())
+    if early:  # it came while the command was being started
+        command.terminate()
     with LOG.open("w") as log:
         lower = partial(os.nice, LOWEST_PRIORITY)
         compiler = subprocess.Popen(COMPILER, stdin=subprocess.DEVNULL, stdout=log, stderr=log, preexec_fn=lower)
@@ -83,7 +87,7 @@ def main(arguments: list[str]) -> int:
     if not compiled_environment.is_current():
         if has_compiler():
             return run_beside_compiler(arguments)
-        compiled_environment.main()  # this installs the plain wheel within seconds, and says why
+        compiled_environment.build()  # this installs the plain wheel within seconds, and says why
     become_installed(arguments)
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from scripts import quick_start
+from scripts.compiled_environment import Steps
 from tests.e2e.waiting import until
 from tests.paths import ROOT
 
@@ -20,6 +21,7 @@ PROGRAMS = {
         cat never &
         echo "$! $(nice)" > begun
         read content < go_on
+        kill $!
         echo "$content" > "$5/shardforge.whl"
     """,
     "uv": """
@@ -105,7 +107,7 @@ def test_a_source_that_was_edited_during_the_build_is_compiled_again(project):
     first = project.start()
     project.compiler()
     edited = project.folder / "src" / "module.py"
-    [began] = project.folder.glob("build/*/began")
+    began = project.folder / "build" / "scratch" / "began"
     until(lambda: edited.touch() or edited.stat().st_mtime_ns > began.stat().st_mtime_ns)  # the files' clock is coarse
     project.finish_compiling()
     await_line(first, quick_start.COMPILED)
@@ -129,6 +131,13 @@ def test_the_compiler_ends_with_the_node_and_leaves_nothing_unfinished(project, 
     assert quick_start.INTERRUPTED in process.stderr.read()
     until(lambda: not runs(compiler))
     assert project.made() == {"lock", "compiler.log"}
+
+
+def test_a_signal_that_comes_while_a_step_is_started_ends_the_step(tmp_path):
+    steps = Steps(tmp_path)
+    steps.interrupt(signal.SIGTERM)
+    with pytest.raises(SystemExit, match="143"):
+        steps.run("sleep", "3600")
 
 
 def test_a_build_that_came_out_plain_is_not_called_compiled(project):
