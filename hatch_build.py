@@ -13,6 +13,7 @@ import gc
 import hashlib
 import io
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -136,6 +137,12 @@ SKIPPED_PASSES: Final = (
     "tree-pta tree-reassoc tree-sink tree-slsr tree-sra"
 )
 """Of GCC. They take two fifths of its time, and find next to nothing in mypyc's C, which is a row of calls."""
+
+EARLY_REUSE: Final = re.compile(r"if \((\w+_free_instance) == NULL\) \{\s+\1 = self;(.*?)return;", re.DOTALL)
+LATE_REUSE: Final = (
+    r"static int clearing; if (\1 == NULL && !clearing) { clearing = 1;\2clearing = 0; \1 = self; return;"
+)
+"""See `_with_safe_reuse`. While one object is being cleared, others of its class are freed in the ordinary way."""
 
 CHUNK_BYTES_MAX: Final = 1_500_000
 """Of C that the compiler takes at once. An edit repeats a whole chunk."""
@@ -286,8 +293,9 @@ def _make_library(folder: Path, library: Path) -> None:
     gc.freeze()  # collecting what mypy has left would take seconds at the end of the process
     objects = Objects(folder / "objects", [*FLAGS, *(f"-I{path}" for path in main.include_dirs), *_python_headers()])
     headers = "".join(file.read_text(encoding="utf-8") for file in sorted((folder / "c").glob("*.h")))
-    generated = [source for source in main.sources if Path(source).name.startswith("__native")]
-    runtime = [_with_modern_throw(source, folder) for source in main.sources if source not in generated]
+    written = [source for source in main.sources if Path(source).name.startswith("__native")]
+    generated = [_with_safe_reuse(source, folder) for source in written]
+    runtime = [_with_modern_throw(source, folder) for source in main.sources if source not in written]
     loops = [source for source in generated if Path(source).stem.replace("___", ".").endswith(BYTE_LOOPS)]
     others = [source for source in generated if source not in loops]
     passes = _fewer_passes()
@@ -316,6 +324,23 @@ def _with_modern_throw(source: str, folder: Path) -> str:
         return source
     copy = folder / Path(source).name
     copy.write_text(text.replace(old, "(_m, value, NULL)"), encoding="utf-8")
+    return str(copy)
+
+
+def _with_safe_reuse(source: str, folder: Path) -> str:
+    """A copy of a generated file in which a freed object is offered for reuse only after its fields are cleared.
+
+    mypyc keeps one freed object of each coroutine and closure, and offers it first. Clearing a field may run a
+    finalizer, or let another thread run. If that code takes the object, it loses its new fields, and the process may
+    crash.
+    """
+    text = Path(source).read_text(encoding="utf-8")
+    mended, count = EARLY_REUSE.subn(LATE_REUSE, text)
+    if count != text.count("_free_instance = self;"):
+        raise RuntimeError(f"{source} reuses freed objects in a way that this build does not know")
+    copy = folder / "mended" / Path(source).name
+    copy.parent.mkdir(exist_ok=True)
+    copy.write_text(mended, encoding="utf-8")
     return str(copy)
 
 

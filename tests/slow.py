@@ -1,4 +1,4 @@
-"""Cases that `make test` leaves to its parts, so that it stays short."""
+"""Cases that only `make test-all` runs, so that `make test` stays short."""
 
 from __future__ import annotations
 

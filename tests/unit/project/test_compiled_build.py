@@ -24,7 +24,7 @@ import pytest
 
 import shardforge
 from shardforge.adapters.clock import SystemClock
-from shardforge.scheduler import sliced
+from shardforge.scheduler import sliced, yielding
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.telemetry.counters import COMPILED
 from tests.inprocess import run, running_node, session_of
@@ -214,6 +214,23 @@ def test_a_long_text_grows_in_place(name: str) -> None:
     finally:
         tracemalloc.stop()
     assert peak < 1.5 * len(made)
+
+
+@pytest.mark.skipif(not COMPILED, reason="not the compiled build")
+def test_a_coroutine_that_is_made_while_another_is_freed_keeps_its_arguments() -> None:
+    """mypyc reuses the object of a freed coroutine. A finalizer or another thread may ask for it at any moment."""
+    made = []
+
+    class Finalized:
+        def __call__(self):
+            raise AssertionError("it is never run")
+
+        def __del__(self):
+            made.append(yielding._called(str, (7,)))
+
+    yielding._called(Finalized(), ())
+    with pytest.raises(StopIteration, match="7"):
+        made.pop().send(None)
 
 
 def test_an_exception_is_thrown_on_as_one_argument(monkeypatch: pytest.MonkeyPatch) -> None:
