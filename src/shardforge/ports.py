@@ -31,6 +31,10 @@ class Clock(Protocol):
         """The nanoseconds for which the calling thread has run, and those for which it has waited for a core."""
         ...
 
+    def process_ns(self) -> int:
+        """The nanoseconds for which all threads of this process have run."""
+        ...
+
     async def sleep(self, seconds: float) -> None:
         """Return after `seconds` of monotonic time."""
         ...

@@ -31,6 +31,10 @@ class SystemClock:
             waited = 0
         return time.thread_time_ns(), waited
 
+    def process_ns(self) -> int:
+        """The nanoseconds for which all threads of this process have run."""
+        return time.process_time_ns()
+
     async def sleep(self, seconds: float) -> None:
         """Return after `seconds`."""
         await asyncio.sleep(seconds)

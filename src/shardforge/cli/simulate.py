@@ -10,6 +10,8 @@ import typer
 from shardforge.cli.output import fail
 from shardforge.errors import QueryError
 
+SICK_NODES_MIN = 3
+
 
 def simulate(
     seed: Annotated[int, typer.Option(help="The first seed.")] = 1,
@@ -23,6 +25,7 @@ def simulate(
     observers: Annotated[int, typer.Option(min=0, help="How many of them never vote.")] = 0,
     upgrade: Annotated[bool, typer.Option("--upgrade", help="Upgrade the nodes from the release before.")] = False,
     cuts: Annotated[bool, typer.Option("--cuts", help="Only cut single links, and demand progress meanwhile.")] = False,
+    sick: Annotated[bool, typer.Option("--sick", help="Only make nodes sick, and demand progress meanwhile.")] = False,
     traffic: Annotated[
         int | None,
         typer.Option(min=1, max=10_000, metavar="SHARDS", help="Count the messages of so many shards, without faults."),
@@ -40,6 +43,10 @@ def simulate(
         fail(QueryError("--observers: somebody has to vote", "22023"))
     if cuts and (upgrade or nodes == 1):
         fail(QueryError("--cuts: it takes several nodes, all of this release", "22023"))
+    if sick and (upgrade or cuts or nodes - observers < SICK_NODES_MIN):
+        fail(
+            QueryError(f"--sick: it takes {SICK_NODES_MIN} nodes that vote, and neither --cuts nor --upgrade", "22023")
+        )
     if traffic is not None:
         _show_traffic(seed, nodes, traffic)
     wrong = 0
@@ -55,6 +62,7 @@ def simulate(
                 observers=observers,
                 upgrading=upgrade,
                 cutting=cuts,
+                sickening=sick,
             )
             told = " ".join(f"{name} {times}" for name, times in sorted(report.answers.items()))
             typer.echo(

@@ -22,7 +22,7 @@ PROGRESS_SECONDS: Final = 10.0
 ANSWER_SECONDS: Final = 1.5
 """The part of that time which the statements have."""
 STEADY_SECONDS: Final = 4.0
-RETURN_SECONDS: Final = PROBATION_ROUNDS_MAX * ROUND_SECONDS + PROGRESS_SECONDS
+RETURN_SECONDS: Final = PROBATION_ROUNDS_MAX * ROUND_SECONDS + 2 * PROGRESS_SECONDS
 SETTLE_SECONDS: Final = 3.0
 TICK_SECONDS: Final = 0.1
 CUTS_MAX: Final = 6
@@ -90,6 +90,15 @@ async def judge_cut(world: World, nodes: Sequence[SimNode], voting: Collection[N
     return wrong
 
 
+async def all_come_back(nodes: Sequence[SimNode], is_back: Callable[[SimNode], bool]) -> bool:
+    """Whether all nodes are back within the longest probation."""
+    for _ in range(round(RETURN_SECONDS / TICK_SECONDS)):
+        if all(map(is_back, nodes)):
+            return True
+        await asyncio.sleep(TICK_SECONDS)
+    return False
+
+
 def _hears(world: World, node: NodeId, other: NodeId) -> bool:
     """Whether the other node's calls arrive, or its answers do."""
     can_ask = (node, other) not in world.cut | world.blocked
@@ -119,12 +128,10 @@ class CutTrials:
             await self._trial()
 
     async def _all_serve(self) -> bool:
-        for _ in range(round(RETURN_SECONDS / TICK_SECONDS)):
-            if all(node.serves for node in self._nodes):
-                return True
-            await asyncio.sleep(TICK_SECONDS)
-        self.violations.append("a node is not let back after its links have healed")
-        return False
+        if not await all_come_back(self._nodes, lambda node: node.serves):
+            self.violations.append("a node is not let back after its links have healed")
+            return False
+        return True
 
     async def _trial(self) -> None:
         world, links = self._world, self._choose()

@@ -14,6 +14,7 @@ from shardforge.encoding.keys import BUCKETS, bucket_boundary
 from shardforge.errors import QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.shard.replica import Replica
+from shardforge.sim.ailments import AILMENTS, far
 from shardforge.sim.clock_jumps import ClockJumps
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode
 from shardforge.sim.cuts import cut_link
@@ -157,6 +158,16 @@ class Faults:
         self._world.slow.add(node.id)
         await asyncio.sleep(seconds)
         self._world.slow.discard(node.id)
+
+    async def sickness(self, node: SimNode, seconds: float) -> None:
+        """A node has one of the ailments, at times for so long that it counts as sick."""
+        choice = self._world.random
+        await choice.choice(list(AILMENTS.values()))(self._world, node, EXILE_SECONDS + seconds, choice.random())
+
+    async def distance(self, _node: SimNode, seconds: float) -> None:
+        """All nodes are far from each other, for so long that their leases grow."""
+        world, severity = self._world, self._world.random.random()
+        await asyncio.gather(*(far(world, node, EXILE_SECONDS + seconds, severity) for node in self._nodes))
 
     async def full_core(self, _node: SimNode, seconds: float) -> None:
         """All nodes find their cores full, and pace their turns. That lasts into the faults that follow."""
@@ -329,6 +340,8 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "weather": Faults.weather,
     "late": Faults.late,
     "slow-disk": Faults.slow_disk,
+    "sickness": Faults.sickness,
+    "distance": Faults.distance,
     "full-core": Faults.full_core,
     "broken-disk": Faults.broken_disk,
     "full-disk": Faults.full_disk,

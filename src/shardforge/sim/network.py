@@ -173,7 +173,7 @@ class SimNetwork:
             self._break_after(world.delay(), node)
         twice = world.weather.duplicates and world.random.random() < world.weather.duplicates
         for _ in range(2 if twice else 1):
-            loop.call_later(late_seconds + world.delay(), self._deliver, node, rest)
+            loop.call_later(late_seconds + world.transit(self._node, node), self._deliver, node, rest)
 
     def _raft_parcel(self, node: NodeId, raft: Sequence[wire.Addressed]) -> Parcel:
         deliver = partial(self._deliver, node, wire.Frame(0, raft))
@@ -203,7 +203,8 @@ class SimNetwork:
 
     def _post(self, parcel: Parcel, late_seconds: float = 0.0) -> None:
         if self._passes(parcel):
-            asyncio.get_running_loop().call_later(late_seconds + self._world.delay(), parcel.deliver)
+            transit = self._world.transit(self._node, parcel.sender if parcel.is_answer else parcel.to)
+            asyncio.get_running_loop().call_later(late_seconds + transit, parcel.deliver)
 
     def _lateness(self) -> float:
         """By how many seconds a message outlives its connection; mostly 0."""

@@ -27,6 +27,7 @@ from shardforge.sim.cluster import FACTOR, SimNode, end_all
 from shardforge.sim.cuts import RETURN_SECONDS, CutTrials
 from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.loop import SimLoop
+from shardforge.sim.sickness import SicknessTrials
 from shardforge.sim.upgrade import Upgrade
 from shardforge.sim.workloads.basic import UNWIRED, WORKLOADS, Workload
 from shardforge.sim.world import World
@@ -86,6 +87,7 @@ def simulate(
     analyzing: bool = False,
     upgrading: bool = False,
     cutting: bool = False,
+    sickening: bool = False,
 ) -> Report:
     """Run one simulation, also with asynchronous replication: the same arguments, the same report, in any process.
 
@@ -93,12 +95,13 @@ def simulate(
     `analyzing`: statistics are renewed in the background.
     `upgrading`: the nodes begin with the previous release, and are upgraded amid the faults.
     `cutting`: in place of the faults single links are cut, and the cluster has to make progress meanwhile.
+    `sickening`: the same with nodes that are sick.
     """
     report = Report(seed, workload, nodes)
 
     async def run() -> None:
         simulation = _Simulation(report, faults, asynchronous, observers, streaming, analyzing, upgrading)
-        await simulation.run(minutes * 60, cutting=cutting)
+        await simulation.run(minutes * 60, CutTrials if cutting else SicknessTrials if sickening else None)
 
     report.violations += play(seed, run)
     return report
@@ -208,15 +211,15 @@ class _Simulation:
         self._clients = [Client(world, self._nodes, number, wired=wired) for number in range(CLIENTS)]
         self._over = asyncio.Event()
 
-    async def run(self, seconds: float, *, cutting: bool) -> None:
+    async def run(self, seconds: float, trials: type[CutTrials | SicknessTrials] | None) -> None:
         """The whole simulation."""
         report = self._report
         for node in self._nodes:
             node.start()
         if await self._insist("prepare"):
             users = [asyncio.create_task(self._use(client)) for client in self._clients]
-            if cutting:
-                healed = await self._in_time("a cut", self._cut_links(seconds), seconds + RETURN_SECONDS)
+            if trials is not None:
+                healed = await self._in_time("a trial", self._try(trials, seconds), seconds + RETURN_SECONDS)
             else:
                 healed = await self._in_time("a fault", self._disturb(seconds), seconds)
             self._over.set()
@@ -244,9 +247,9 @@ class _Simulation:
         else:
             await asyncio.gather(self._faults.run(seconds), self._upgrade.run(seconds))
 
-    async def _cut_links(self, seconds: float) -> None:
+    async def _try(self, kind: type[CutTrials | SicknessTrials], seconds: float) -> None:
         voting = [node.id for node in self._nodes[: len(self._nodes) - self._observers]]
-        trials = CutTrials(self._world, self._nodes, voting)
+        trials = kind(self._world, self._nodes, voting)
         await trials.run(seconds)
         self._report.faults += trials.count
         self._report.violations += trials.violations

@@ -26,6 +26,10 @@ T = TypeVar("T")
 
 SLOWNESS = 100
 """How many times as long a slow disk takes."""
+LOOK_SECONDS = 0.1
+"""How often a delayed call looks whether its disk is well again."""
+RETRANSMISSION_SECONDS = 0.2
+"""TCP sends a lost packet again after so long, and after twice as long if that is lost too."""
 
 
 @dataclass(slots=True)
@@ -64,11 +68,18 @@ class World:
         """For each node: a new connection to it, or None while it does not run."""
         self.slow: set[NodeId] = set()
         """Nodes whose disks are slow."""
+        self.disk_delays: dict[NodeId, float] = {}
+        """The further seconds that each call to a node's disk takes."""
+        self.distances: dict[NodeId, float] = {}
+        """The further seconds that each message to or from a node takes."""
+        self.losses: dict[NodeId, float] = {}
+        """The share of packets that the links of a node lose. No message is lost by that, but each may be late."""
         self.broken: dict[NodeId, int] = {}
         """Nodes whose disks refuse every call, and with which errno."""
         self.trace = 0
         self.deliveries = 0
         self._paused: dict[NodeId, asyncio.Event] = {}
+        self._stalled_until: dict[tuple[NodeId, NodeId], float] = {}
 
     def note(self, what: bytes) -> None:
         """Add to the trace."""
@@ -82,6 +93,24 @@ class World:
         if weather.spike and self.random.random() < weather.spike:
             taken *= self.random.uniform(1, 100)
         return taken
+
+    def transit(self, sender: NodeId, receiver: NodeId) -> float:
+        """How long a message takes from one node to another."""
+        taken = self.delay()
+        if self.distances:
+            taken += max(self.distances.get(sender, 0.0), self.distances.get(receiver, 0.0))
+        return taken + self._stall(sender, receiver) if self.losses else taken
+
+    def _stall(self, sender: NodeId, receiver: NodeId) -> float:
+        """The seconds for which a message waits behind a lost packet, which may be its own."""
+        now, loss = asyncio.get_running_loop().time(), max(self.losses.get(sender, 0.0), self.losses.get(receiver, 0.0))
+        until, pause = self._stalled_until.get((sender, receiver), 0.0), RETRANSMISSION_SECONDS
+        if until <= now:
+            until = now
+            while self.random.random() < loss:
+                until, pause = until + pause, 2 * pause
+            self._stalled_until[sender, receiver] = until
+        return until - now
 
     def arrives(self, sender: NodeId, receiver: NodeId) -> bool:
         """Whether a frame that is on its way comes through."""
@@ -135,6 +164,10 @@ class SimClock:
         """Work takes no virtual time, so the node is busy only while its core is said to be full."""
         return 0, self._waited_ns - max(0, self._full_until_ns - self.monotonic_ns())
 
+    def process_ns(self) -> int:
+        """A simulated node has one thread."""
+        return self.busy_ns()[0]
+
     def fill_core(self, seconds: float) -> None:
         """Let the next seconds, and no more, count as time in which the node waits for its core."""
         self._waited_ns = self.busy_ns()[1] + int(seconds * 1e9)
@@ -161,6 +194,10 @@ class SimBlocking:
             taken *= SLOWNESS
         share = world.random.random()
         await asyncio.sleep(taken * share)
+        waited = 0.0
+        while waited < (delay := world.disk_delays.get(self._node, 0.0)):
+            await asyncio.sleep(min(LOOK_SECONDS, delay - waited))
+            waited += LOOK_SECONDS
         refused = world.broken.get(self._node)
         if refused is not None:
             raise OSError(refused, errno.errorcode[refused])
