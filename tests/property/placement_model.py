@@ -10,9 +10,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from random import Random
 
-from shardforge.cluster.goal import next_step, nodes_of
+from msgspec.structs import replace
+
+from shardforge.cluster.goal import next_step, nodes_of, without
 from shardforge.cluster.liveness import Sight
-from shardforge.cluster.members import ACTIVE, DRAINING, LEFT, Member, odd
+from shardforge.cluster.members import ACTIVE, DRAINING, LEFT, Member, machines_ever, odd, taken_out
 from shardforge.cluster.placement import Move, ShardState, View, choose
 from shardforge.cluster.plan import History, Plan, Settings, plan_of
 from shardforge.cluster.rebalance import MIB, Balance, due_shares, will_hold
@@ -69,6 +71,8 @@ class Model:
         self.settings = Settings(Balance(THRESHOLD), moves_max, transfers_max=64)
         self.score = Score()
         self._caught_up: dict[tuple[ShardId, NodeId], float] = {}
+        self._let_go: set[NodeId] = set()
+        """The nodes that were told to leave while they lived."""
         self._left_by: dict[ShardId, set[NodeId]] = {}
         for _ in range(nodes):
             self.join()
@@ -102,8 +106,19 @@ class Model:
 
     def drain(self, node: NodeId) -> None:
         """A node is to leave."""
-        member = self.members[node]
-        self.members[node] = Member(node, "", DRAINING, locality=member.locality)
+        [self.members[node]] = taken_out(self.members.values(), self.members[node])
+        if node not in self.dead:
+            self._let_go.add(node)
+
+    def damage(self, node: NodeId) -> None:
+        """A node's replicas are damaged. Each group removes its own, where the controller would do so now."""
+        view = self.view()
+        for shard in list(self.shards.values()):
+            removable = node in shard.members.voters and node != shard.leader and view.can_spare_a_voter(shard)
+            if removable and (change := without(shard.members, node, view.sight.alive)):
+                after = apply(restore(shard.members), change)
+                self._check_disks(shard, after, view)
+                self.shards[shard.id] = shard._replace(members=after.conf_state())
 
     def grow(self, share: float, near: Collection[NodeId] = ()) -> None:
         """Some shards grow, those with a voter near, and are split when they are too large."""
@@ -163,7 +178,7 @@ class Model:
                 self._elect(view, shard)
         for member in list(self.members.values()):
             if member.state == DRAINING and not self._holds(member.id):
-                self.members[member.id] = Member(member.id, "", LEFT)
+                self.members[member.id] = replace(member, state=LEFT)
         self.now += 1
         return plan
 
@@ -202,6 +217,7 @@ class Model:
         gone = shard.leader not in view.sight.alive
         assert gone or shard.leader in configuration.voters, "a leader hands over before it goes"
         self._check(restore(shard.members), configuration, view)
+        self._check_disks(shard, configuration, view)
         self.shards[shard.id] = shard._replace(members=configuration.conf_state())
 
     def _has_log(self, shard: ShardId, node: NodeId) -> bool:
@@ -222,6 +238,17 @@ class Model:
         staying = alive & view.able
         living = min(wanted, len(before.incoming & staying))
         assert len(after.incoming & staying) >= living, "a voter goes when another has come"
+
+    def _check_disks(self, shard: ShardState, after: Configuration, view: View) -> None:
+        """A commit needs as many disks as before, up to a majority of the voters that the cluster has had machines for.
+
+        Only a living node that leaves may take one along, and only if too few nodes stay.
+        """
+        voters = shard.members.voters
+        needed = min(len(voters), odd(min(self.factor, machines_ever(self.members.values())))) // 2 + 1
+        if self._let_go.intersection(voters):
+            needed = min(needed, len(view.able) // 2 + 1)
+        assert len(after.incoming) // 2 + 1 >= needed, f"commits need fewer disks: {voters} to {set(after.incoming)}"
 
     # ---- what is seen ----------------------------------------------------------------------------
 

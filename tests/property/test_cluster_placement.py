@@ -152,6 +152,16 @@ def test_no_majority_is_lost_and_all_get_their_voters_whatever_happens() -> None
         explore(Random(seed))
 
 
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("rule", "answer"), [("fewest_voters", 1), ("can_spare_a_voter", True)])
+def test_a_planner_that_lets_commits_need_fewer_disks_is_caught(
+    monkeypatch: pytest.MonkeyPatch, rule: str, answer: object
+) -> None:
+    monkeypatch.setattr(View, rule, lambda *_: answer)
+    with pytest.raises(AssertionError, match="commits need fewer disks"):
+        test_no_majority_is_lost_and_all_get_their_voters_whatever_happens()
+
+
 def explore(random: Random) -> None:
     """A small cluster in which much happens; then it heals, and must come to rest."""
     model = Model(
@@ -166,6 +176,8 @@ def explore(random: Random) -> None:
         happen(model, random.choice(EVENTS))
         model.round(balancing=random.random() < 0.7)
     model.silent.clear()
+    for _ in model.dead:  # a decommissioned node may keep a vote until another has come
+        model.join()
     model.run(500)
     assert not model.short()
     able = set(model.able())
@@ -182,6 +194,8 @@ EVENTS = (
     "back",
     "die",
     "drain",
+    "decommission",
+    "damage",
     "grow",
 )
 
@@ -197,6 +211,10 @@ def happen(model: Model, event: str) -> None:
         model.grow(0.5)
     elif event == "drain" and len(model.able()) > 2 and node in model.able():
         model.drain(node)
+    elif event == "decommission" and model.dead & model.view().able:
+        model.drain(min(model.dead & model.view().able))
+    elif event == "damage":
+        model.damage(node)
     elif event in ("silent", "die"):
         group = model.silent if event == "silent" else model.dead
         if node not in group:

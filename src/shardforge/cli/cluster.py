@@ -207,9 +207,15 @@ def copies_lost(found: dict[str, Any], node: int) -> str:
     left, wanted = len(machines - {node}), found["copies_wanted"]
     if node not in machines or not 0 < left < wanted:
         return ""
-    voters = left - (left % 2 == 0)
-    risk = "A commit would be acknowledged when one disk has it. " if voters == 1 else ""
-    return f"Without node {node}, each shard has {voters} of {wanted} voters. {risk}Better add a node first."
+    if left < wanted - 1 and not any(one["id"] == node and one["alive"] for one in found["nodes"]):
+        return (
+            f"Without node {node}, fewer disks would have each commit. So it keeps its votes, and this command waits,"
+            " until you add a node or lower replication.factor."
+        )
+    risks = {1: "A commit would be acknowledged when one disk has it. ", 2: "Commits would need both nodes. "}
+    return (
+        f"Without node {node}, each shard has {left} of {wanted} voters. {risks.get(left, '')}Better add a node first."
+    )
 
 
 def _confirm(warning: str) -> None:

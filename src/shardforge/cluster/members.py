@@ -195,7 +195,8 @@ def drained(members: Sequence[Member], node: NodeId, factor: int, alive: Collect
             "55000",
             hint="Stop it instead; its data directory is the cluster.",
         )
-    wanted = odd(min(factor, len(rest)))
+    # The shards of a running node keep an even number of voters, so that their majority stays as large.
+    wanted = min(len(rest), odd(min(factor, len(rest) + (node in alive))))
     answering = sum(other in alive for other in rest)
     if member.may_vote and 2 * answering <= wanted:
         raise ConsensusError(

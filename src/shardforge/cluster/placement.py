@@ -9,7 +9,9 @@ Replicas are *crowded* where pairs of them share a place, counted place by place
 widest place costs as few votes as possible, and a majority only where nothing else is possible.
 Who votes already goes on, unless it leaves, or is down and another can take its place. Being crowded is no reason to
 drop a voter here: that is repaired by moves (`rebalance.py`), a few at a time, because new tags concern all shards.
-Invariants as in `goal.py`, whose `next_step` carries out one goal as well as another.
+Invariant: no goal lets fewer disks acknowledge a commit than do now, unless the operator shrinks the cluster
+(`View.fewest_voters`). So a shard has an even number of voters while one of its machines is missing.
+Further invariants are in `goal.py`, whose `next_step` carries out one goal as well as another.
 PURE. Source: CockroachDB's allocator for the vocabulary; greedy choice is best here, as places are nested.
 """
 
@@ -20,7 +22,7 @@ from typing import NamedTuple
 
 from shardforge.cluster.goal import Goal, nodes_of, voters_of
 from shardforge.cluster.liveness import Sight
-from shardforge.cluster.members import ACTIVE, Member, machine_count, odd, present
+from shardforge.cluster.members import ACTIVE, Member, machine_count, machines_ever, odd, present
 from shardforge.cluster.usage import ProcessUse
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
@@ -98,14 +100,17 @@ class View:
         `excluded`: nodes behind cut links. They get nothing either, and hand over their shards by themselves.
         `roomless`: nodes that can open no more files. They get no new replica, and lead as before.
         """
+        members = list(members)
         known = present(members)
         active = [member for member in known if member.state == ACTIVE]
         self.known = frozenset(member.id for member in known)
         self.sight = sight
         self.use = use or {}
         self._copies = max(1, min(factor, machine_count(active)))
+        self._promised = odd(min(factor, machines_ever(members)))
+        """The voters that shards have had, and are to have again when missing machines are replaced."""
         self.factor = factor = odd(self._copies)
-        """The voters of a shard. Where an even number of machines is too few, one more replica only learns."""
+        """The voters of a new shard. Where an even number of machines is too few, one more replica only learns."""
         self._further = {member.id: member.machine for member in known if member.machine}
         self.able = frozenset(member.id for member in active if not member.observer)
         """The nodes on which voters belong."""
@@ -119,17 +124,13 @@ class View:
         self.places = _Places(active)
         self._depth = self.places.depth
         self._wanted = frozenset(self.observers - sight.down)
-        self._meta_voters = META_VOTERS if self._five_are_safer() else factor
-        self.best = {
-            count: self.crowding(choose(self, (), self.ready, count, {})) for count in {factor, self._meta_voters}
-        }
+        most = min(META_VOTERS, len(self._firsts))
+        self._meta_is_wider = 1 < factor < most and self._bears_loss(most) >= self._bears_loss(factor)
+        """Whether four or five voters bear the loss of each place that `factor` voters would bear."""
+        self._meta_voters = most if self._meta_is_wider and most == META_VOTERS else factor
+        counts = {factor, self._meta_voters, self._copies, most if self._meta_is_wider else factor}
+        self.best = {count: self.crowding(choose(self, (), self.ready, count, {})) for count in counts}
         """How crowded so many voters have to be."""
-
-    def _five_are_safer(self) -> bool:
-        """Whether five voters bear two lost machines, and the loss of each place that `factor` voters would bear."""
-        if not 1 < self.factor < META_VOTERS <= len(self._firsts):
-            return False
-        return self._bears_loss(META_VOTERS) >= self._bears_loss(self.factor)
 
     def _bears_loss(self, count: int) -> list[bool]:
         """For each width of places, the widest first: whether the best voters keep a majority without any one."""
@@ -142,7 +143,30 @@ class View:
     def voters_wanted(self, shard: ShardState) -> int:
         """How many voters a shard is to have. The meta shard grows to five only while five machines answer."""
         may_grow = len(self.ready & self._firsts) >= META_VOTERS or len(shard.members.voters) > self.factor
-        return self._meta_voters if shard.id == META_SHARD and may_grow else self.factor
+        usual = self._meta_voters if shard.id == META_SHARD and may_grow else self.factor
+        if len(shard.members.voters) <= usual:
+            return usual
+        return max(usual, min(self.fewest_voters(shard), len(self._firsts)))
+
+    def fewest_voters(self, shard: ShardState) -> int:
+        """The fewest voters whose majority is as large as the shard's is now: two for three, and four for five.
+
+        An operator gets below that by a lower factor, or by letting a running machine leave that no other replaces.
+        """
+        machines = {self.machine_of(NodeId(node)) for node in shard.members.voters}
+        promised = max(self._promised, META_VOTERS if shard.id == META_SHARD and self._meta_is_wider else 0)
+        fewest = min(len(machines), promised) // 2 * 2
+        if (machines - self.able) & self.sight.alive:
+            fewest = min(fewest, len(self._firsts))
+        return max(1, fewest)
+
+    def can_spare_a_voter(self, shard: ShardState) -> bool:
+        """Whether a damaged voter may go now. If not, the shard first gets another one, or waits for a machine.
+
+        The four voters of a meta shard whose cluster misses no machine would wait for ever.
+        """
+        count = len(shard.members.voters)
+        return count > self.fewest_voters(shard) or count >= max(self._promised, self.voters_wanted(shard))
 
     def copies_wanted(self, shard: ShardState) -> int:
         """How many replicas a shard is to have besides those of observers."""
@@ -253,7 +277,8 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
 
     A move counts as long as the shard has all its voters without it. A voter that is down keeps its vote unless another
     takes its place, because fewer voters would bear fewer losses, but only as long as those that are not down
-    outnumber it. A shard whose voters are all down has no goal: only they have its data.
+    outnumber it. Even one that is to leave keeps it, if commits would need fewer disks without it.
+    A shard whose voters are all down has no goal: only they have its data.
     """
     members, factor, homes = shard.members, view.copies_wanted(shard), view.homes(shard)
     voters, holders = voters_of(members), nodes_of(members)
@@ -265,7 +290,10 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
     chosen = voting[: min(odd(len(voting)), max(0, 2 * len(up) - 1))]
     if not chosen or (voters and voters <= view.sight.down):
         return Goal(frozenset(), frozenset())
-    if len(stay) == odd(factor) and move is not None and move.source in chosen and move.target in view.up & homes:
+    if len(chosen) < (fewest := view.fewest_voters(shard)):
+        chosen = view.apart(up + sorted(voters, key=lambda node: (node not in view.sight.alive, node)))[:fewest]
+    complete = len(stay) == view.voters_wanted(shard)
+    if complete and move is not None and move.source in chosen and move.target in view.up & homes:
         moved = [node for node in up if node != move.source] + [move.target]
         if view.apart(moved) == moved:
             chosen, up = [node for node in chosen if node != move.source] + [move.target], moved
@@ -285,5 +313,7 @@ def _stay(view: View, shard: ShardState, factor: int, held: Mapping[NodeId, int]
     outgoing = sorted(up & voters_of(members) - set(incoming), key=preference)
     if len(incoming) <= factor:
         return view.apart(incoming + outgoing)[:factor]
-    first = [node for node in incoming if node == leader]
-    return first + choose(view, first, incoming, factor - len(first), held, incoming)
+    kept = [node for node in incoming if node == leader]
+    for candidates in (view.sight.alive.intersection(incoming), incoming):
+        kept += choose(view, kept, candidates, factor - len(kept), held, incoming)
+    return kept

@@ -13,6 +13,7 @@ from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.raft.confchange import ConfChange
+from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import NOTHING, A, Calls, Method, R
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import run_preemptible, yield_now
@@ -24,6 +25,7 @@ from shardforge.shard.services import ShardServices
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot, Sparse
 from shardforge.storage.files import off_loop
+from shardforge.versions import ClusterVersion
 
 SURVEY_PAIRS = 3_000
 """The number of pairs that are examined on a thread at a time."""
@@ -44,6 +46,8 @@ class Balance(NamedTuple):
 
 
 CHANGE = Method("change-members", tuple[ShardId, ConfChange], bool, 2.0)
+"""The previous release's form of `CHANGE_FROM`."""
+CHANGE_FROM = Method("change-from", tuple[ShardId, ConfState, ConfChange], bool, 2.0, since=ClusterVersion.V0_5)
 HAND_OVER = Method("hand-over", tuple[ShardId, NodeId, bool], NOTHING, 2.0)
 CATCH_UP = Method("catch-up", tuple[ShardId, int], NOTHING, 1.0)
 SPARE = Method("spare-replica", tuple[ShardId, NodeId], int, 2.0)
@@ -64,6 +68,7 @@ class ShardLeaders:
         self._calls = calls
         self._blocking = blocking
         calls.answer(CHANGE, self._change)
+        calls.answer(CHANGE_FROM, self._change_from)
         calls.answer(HAND_OVER, self._hand_over)
         calls.answer(CATCH_UP, self._catch_up)
         calls.answer(SPARE, self._spare)
@@ -74,8 +79,13 @@ class ShardLeaders:
         calls.answer(PAGE, self._page)
         calls.answer(CUT, self._cut)
 
-    async def change(self, leader: NodeId, shard: ShardId, change: ConfChange) -> bool:
-        """Have a membership change proposed; whether it was. An error means that this is not known."""
+    async def change(self, leader: NodeId, shard: ShardId, members: ConfState, change: ConfChange) -> bool:
+        """Have a change of these members proposed; whether it was. An error means that this is not known.
+
+        The leader declines if the members are others by now: two removals that are each safe may not be so together.
+        """
+        if self._host.gate.allows(CHANGE_FROM.since):
+            return await self._calls.to(leader, CHANGE_FROM, (shard, members, change))
         return await self._calls.to(leader, CHANGE, (shard, change))
 
     async def hand_over(self, leader: NodeId, shard: ShardId, to: NodeId, *, forced: bool) -> None:
@@ -111,6 +121,11 @@ class ShardLeaders:
 
     async def _change(self, asked: tuple[ShardId, ConfChange]) -> bool:
         return self._led(asked[0], serving=False).change_members(asked[1])
+
+    async def _change_from(self, asked: tuple[ShardId, ConfState, ConfChange]) -> bool:
+        shard, members, change = asked
+        replica = self._led(shard, serving=False)
+        return replica.members == members and replica.change_members(change)
 
     async def _hand_over(self, asked: tuple[ShardId, NodeId, bool]) -> None:
         shard, to, forced = asked

@@ -64,7 +64,7 @@ def test_three_nodes_found_one_cluster_replace_a_disk_and_tell_their_health(clus
     lost = next(one["id"] for one in cluster.status()["nodes"] if one["address"] == third.advertised)
     third.kill()
     declined = command("cluster", "decommission", "--node", lost, *host, typed="n\n")
-    assert (declined.returncode, "1 of 3 voters" in declined.stderr) == (1, True)
+    assert (declined.returncode, "2 of 3 voters" in declined.stderr) == (1, True)
     until(lambda: command("cluster", "decommission", "--node", lost, "--yes", *host).returncode == 0)
     assert (
         "Add a node, or lower replication.factor" in cluster.until(lambda one: one["health"] == "degraded")["summary"]

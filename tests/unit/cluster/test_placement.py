@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+import pytest
+
 from shardforge.cluster.goal import Goal, next_step
 from shardforge.cluster.leaders import Transfer, transfers_of
 from shardforge.cluster.liveness import Sight
-from shardforge.cluster.members import ACTIVE, DRAINING, LEFT, Member
+from shardforge.cluster.members import ACTIVE, DRAINING, LEFT, Member, drained
 from shardforge.cluster.merging import Limits, small_neighbours
 from shardforge.cluster.placement import (
     Move,
@@ -18,6 +20,7 @@ from shardforge.cluster.placement import (
 )
 from shardforge.cluster.plan import MOVE_SECONDS, History, Plan, Settings, plan_of
 from shardforge.cluster.rebalance import MIB, Balance, due_shares
+from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.confchange import apply, restore
 from shardforge.raft.messages import ConfState
@@ -48,6 +51,7 @@ def view(
             DRAINING if n in draining else ACTIVE,
             observer=n in observers,
             locality=(ZONES if localities is None else localities).get(n, ""),
+            left_of=len(ids) if n in draining else 0,
         )
         for n in ids
     ]
@@ -112,7 +116,39 @@ def test_a_copy_that_was_begun_is_the_first_choice() -> None:
 
 def test_a_voter_that_is_down_keeps_its_vote_where_nobody_can_replace_it() -> None:
     assert goal(view(1, 2, 3, down=(3,)), shard(1, 2, 3)).voters == nodes(1, 2, 3)
-    assert goal(view(1, 2, 3, draining=(3,)), shard(1, 2, 3)) == Goal(nodes(1), nodes(2))
+
+
+def test_the_healthy_voters_keep_their_votes_while_a_machine_is_missing() -> None:
+    for down in ((), (3,)):
+        seen = view(1, 2, 3, draining=(3,), down=down)
+        assert goal(seen, shard(1, 2, 3)) == goal(seen, shard(1, 2)) == Goal(nodes(1, 2), nodes())
+        assert seen.settled(shard(1, 2))
+    assert goal(view(1, 2, 3, 4, 5, draining=(5,), factor=5), shard(1, 2, 3, 4, 5)).voters == nodes(1, 2, 3, 4)
+    assert goal(view(1, 2, 3, 4, 5, draining=(5,), localities={}), shard(1, 2, 3, 4, 5, number=0)).voters == nodes(
+        1, 2, 3, 4
+    )
+    assert goal(view(1, 2, 3, down=(3,)), shard(1, 2, learners=(3,))) == Goal(nodes(1, 2), nodes(3)), "amid its copy"
+
+
+def test_a_decommissioned_node_keeps_its_vote_where_commits_would_need_fewer_disks() -> None:
+    five = shard(1, 2, 3, 4, 5)
+    assert goal(view(1, 2, 3, 4, 5, draining=(4, 5), down=(4, 5), factor=5), five).voters == nodes(1, 2, 3, 4)
+    assert goal(view(draining=(4, 5), down=(4, 5), factor=5), five).voters == nodes(1, 2, 3, 6)
+
+
+def test_an_operator_shrinks_a_cluster_by_leave_or_by_the_factor() -> None:
+    assert goal(view(1, 2, 3, draining=(2, 3)), shard(1, 2)) == Goal(nodes(1), nodes())
+    assert goal(view(1, 2, 3, draining=(3,), factor=1), shard(1, 2)) == Goal(nodes(1), nodes())
+    assert goal(view(1, 2, 3, 4, 5, draining=(4, 5), factor=5), shard(1, 2, 3, 4)).voters == nodes(1, 2, 3)
+    assert goal(view(1, 2, 3, 4, 5, draining=(4, 5), down=(4, 5)), shard(1, 2, 3, 4)).voters == nodes(1, 2, 3)
+
+
+def test_a_node_leaves_only_if_the_voters_that_stay_can_decide() -> None:
+    three = [Member(node, "") for node in sorted(nodes(1, 2, 3))]
+    assert drained(three, NodeId(3), 3, nodes(1, 2, 3)).state == DRAINING
+    with pytest.raises(ConsensusError, match="1 of 2 voters"):
+        drained(three, NodeId(3), 3, nodes(1, 3))
+    assert drained(three, NodeId(3), 3, nodes(1)).state == DRAINING, "as after `shardforge recover`"
 
 
 def test_observers_learn_and_a_joint_configuration_goes_on_to_its_new_half() -> None:

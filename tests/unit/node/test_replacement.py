@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 from shardforge.cluster.leaders import Transfer
-from shardforge.cluster.placement import ShardState
+from shardforge.cluster.liveness import Sight
+from shardforge.cluster.members import Member
+from shardforge.cluster.placement import ShardState, View
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.replacement import ReplicaReplacer
@@ -31,7 +33,7 @@ class Steps:
     def hand_over(self, transfer: Transfer) -> None:
         self.taken.append(f"{transfer.target} leads")
 
-    async def change(self, _leader: NodeId, _shard: ShardId, change: ConfChange) -> bool:
+    async def change(self, _leader: NodeId, _shard: ShardId, _members: ConfState, change: ConfChange) -> bool:
         self.taken += [f"{one.node} {one.kind.name}" for one in change.changes]
         return True
 
@@ -47,6 +49,7 @@ class Steps:
         ((1, 2, 3), (), {1, 2, 3}, {1, 2, 3}, []),  # a copy would lack what the leader cannot read
         ((1,), (2,), {1}, {1, 2}, ["2 ADD_VOTER"]),  # it can lead then
         ((1, 2), (), {1}, {1, 2}, ["2 leads"]),
+        ((1, 2), (), {2}, {1, 2}, ["2 REMOVE"]),
         ((1,), (2,), {2}, {1, 2}, ["2 REMOVE"]),
         ((1,), (), {1}, {1}, []),
     ],
@@ -54,11 +57,26 @@ class Steps:
 def test_the_next_step(
     voters: tuple[int, ...], learners: tuple[int, ...], damaged: set[int], working: set[int], step: list[str]
 ) -> None:
-    members = ConfState(voters=voters, learners=learners)
+    assert tick(len(voters + learners), ConfState(voters=voters, learners=learners), damaged, working) == (step, True)
+
+
+@pytest.mark.parametrize("voters", [(1, 2), (1, 2, 3, 4)])
+def test_a_second_damaged_voter_stays_until_the_first_is_rebuilt(voters: tuple[int, ...]) -> None:
+    rebuilt = len(voters) + 1
+    members, everyone = ConfState(voters=voters, learners=(rebuilt,)), {*voters, rebuilt}
+    assert tick(rebuilt, members, {2}, everyone) == ([], False), "the plan goes on with the first"
+    assert tick(rebuilt, members, {2, rebuilt}, everyone) == ([f"{rebuilt} REMOVE"], True)
+    assert tick(rebuilt, ConfState(voters=(*voters, rebuilt)), {2}, everyone) == (["2 REMOVE"], True)
+
+
+def tick(nodes: int, members: ConfState, damaged: set[int], working: set[int]) -> tuple[list[str], bool]:
+    """The steps of one round, and whether the plan has to leave the shard alone."""
+    ids = frozenset(NodeId(node + 1) for node in range(nodes))
+    view = View([Member(node, "") for node in ids], Sight(ids), 5)
     match = {NodeId(2): 98, NodeId(3): 100}
     sight = ShardSight(DESCRIPTOR, ShardState(SHARD, members, NodeId(1)), 1, 100, 100, match, False)
     steps: Any = Steps()
     said = {NodeId(node): {SHARD: "000009.sst"} for node in damaged}
     mending = ReplicaReplacer(steps, steps)
-    assert asyncio.run(mending.tick({SHARD: sight}, said, {SHARD: {NodeId(n) for n in working}})) == {SHARD}
-    assert steps.taken == step
+    mended = asyncio.run(mending.tick(view, {SHARD: sight}, said, {SHARD: {NodeId(n) for n in working}}))
+    return steps.taken, mended == {SHARD}

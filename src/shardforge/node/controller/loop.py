@@ -500,7 +500,7 @@ class ClusterController:
         if META_SHARD in handed:
             return
         damaged = {node: report.damaged for node, report in told.items()}
-        mended = await self._replacer.tick(sights, damaged, self.health.working)
+        mended = await self._replacer.tick(view, sights, damaged, self.health.working)
         waiting = handed | mended | reshaped
         steps = [(sights[n], goal) for n, goal in plan.goals.items() if n not in waiting and not self.moves.busy(n)]
         if await self._keeper.step(steps, view, now) or self.history.transfers.keys() - pending.keys():

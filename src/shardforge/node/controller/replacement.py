@@ -5,6 +5,7 @@
 
 A replica that has lost what it promised must not vote as if it had not: so it is a newcomer, and never the old member.
 Until it is removed it may go on, if it can: what is damaged may be a file that few ask for.
+It stays while commits would need fewer disks without it. So of two damaged voters, one is rebuilt before the other goes.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Protocol, TypeAlias
 
 from shardforge.cluster.goal import nodes_of, vote_for, without
 from shardforge.cluster.leaders import Transfer
+from shardforge.cluster.placement import View
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
@@ -46,21 +48,34 @@ class ReplicaReplacer:
         self._leaders = leaders
 
     async def tick(
-        self, sights: Mapping[ShardId, ShardSight], damaged: Damaged, working: Mapping[ShardId, Collection[NodeId]]
+        self,
+        view: View,
+        sights: Mapping[ShardId, ShardSight],
+        damaged: Damaged,
+        working: Mapping[ShardId, Collection[NodeId]],
     ) -> set[ShardId]:
-        """Take the next step for each damaged replica; the shards that have one. `working`: whose replicas do."""
+        """Take the next step for each damaged replica. `working`: whose replicas do.
+
+        Return the shards that have one, except those which the plan has to give another voter first.
+        """
         found: dict[ShardId, dict[NodeId, str]] = {}
         for node, shards in damaged.items():
             for shard, reason in shards.items():
                 found.setdefault(shard, {})[node] = reason
+        mended = set(found)
         for shard, nodes in found.items():
             sight = sights.get(shard)
             if sight is None or sight.leader is None or sight.changing:
                 continue
             reasons = {node: reason for node, reason in sorted(nodes.items()) if node in nodes_of(sight.members)}
+            voters = sight.members.voters
+            if sight.leader not in reasons and not view.can_spare_a_voter(sight.state):
+                reasons = {node: reason for node, reason in reasons.items() if node not in voters}
+                if nodes.keys() <= set(voters):
+                    mended.remove(shard)
             if reasons:
                 await self._step(sight, sight.leader, reasons, set(working.get(shard, ())))
-        return set(found)
+        return mended
 
     async def _step(
         self, shard: ShardSight, leader: NodeId, reasons: Mapping[NodeId, str], working: set[NodeId]
@@ -81,7 +96,7 @@ class ReplicaReplacer:
             change = vote_for(shard.members, whole, shard.match, shard.last)
             event = f"shard {number}: node {leader} has damaged files, so another is to vote: {reasons[leader]}"
         try:
-            if change is not None and await self._leaders.change(leader, number, change):
+            if change is not None and await self._leaders.change(leader, number, shard.members, change):
                 self._supervisor.event(event)
         except DatabaseError as error:
             log.debug("shard %d keeps its damaged replica for now: %s", number, error)

@@ -58,14 +58,15 @@ class ReplicaKeeper:
             taken = self._taken.get(shard.descriptor.id)
             if step and shard.leader and not shard.changing and (taken is None or taken[0] != step):
                 self._taken[shard.descriptor.id] = step, now
-                steps.append(self._take(shard.descriptor, shard.leader, step))
+                steps.append(self._take(shard, shard.leader, step))
         return any(await asyncio.gather(*steps))
 
-    async def _take(self, shard: ShardDescriptor, leader: NodeId, step: Step) -> bool:
+    async def _take(self, sight: ShardSight, leader: NodeId, step: Step) -> bool:
+        shard = sight.descriptor
         try:
             for node in step.create:
                 await self._create(shard, node)
-            if await self._leaders.change(leader, shard.id, step.change):
+            if await self._leaders.change(leader, shard.id, sight.members, step.change):
                 self._event(f"shard {shard.id}: {described(step.change)}")
                 return True
         except DatabaseError as error:
