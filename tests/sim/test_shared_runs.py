@@ -14,7 +14,7 @@ from tests.sim.drains import draining
 
 MINUTES = 0.15
 NODES = (3, 5, 3, 4)
-RARE_FAULTS = ("split", "merge", "move", "snapshot", "damage", "drain")
+RARE_FAULTS = ("split", "merge", "move", "snapshot", "damage", "drain", "clone")
 """These need the right moment, so they are tried three times as often as the others."""
 PROBES = {
     "a shard was split": lambda report, _: report.splits,
@@ -22,6 +22,7 @@ PROBES = {
     "a shard was moved": lambda report, _: report.moves,
     "a snapshot was cut off": lambda report, _: report.interruptions,
     "a disk lost bytes of a replica": lambda report, _: report.damages,
+    "a copy of a disk was refused, or took over": lambda report, _: report.refused_copies + report.takeovers,
     "a node was told to leave": lambda _, drained: len(drained),
 }
 TIMES_MIN = 2

@@ -27,6 +27,7 @@ from math import inf
 from pathlib import Path
 
 from shardforge.adapters.logs import console
+from shardforge.cli.output import EXIT_SUPERSEDED
 from shardforge.cli.process import DRAIN, EXIT_LEFT, EXITED, LINGER, LINK, MESSAGE, READY, Launch, run_process
 from shardforge.cluster.processes import Restarts, advertised, divided, settings_of
 from shardforge.config import Config, join_address, split_address
@@ -323,7 +324,7 @@ class Machine:
             reporter.tell(EXITED, incarnation)
         if self._stopping:
             return
-        if process is self._first and (code == EXIT_LEFT or not self._has_served):
+        if process is self._first and (code in (EXIT_LEFT, EXIT_SUPERSEDED) or not self._has_served):
             self._exit_code = 0 if code == EXIT_LEFT else abs(code)  # it has said why it cannot begin
             self._stopping = True
         elif code == EXIT_LEFT:
@@ -331,6 +332,10 @@ class Machine:
                 sock.close()
             again = "" if process.surplus else ". The next start of the machine has it again"
             log.info("process %d has left the cluster%s", process.number, again)
+        elif code == EXIT_SUPERSEDED:
+            for sock in process.sockets:
+                sock.close()
+            log.error("process %d is superseded, and stays down until its folder is removed", process.number)
         else:
             why = signal.Signals(-code).name if code < 0 else f"exit code {code}"
             log.error("process %d ended (%s). It starts again in %.1f s", process.number, why, process.put_off())

@@ -18,7 +18,7 @@ from shardforge.cli import backup, certificates, cluster, shard
 from shardforge.cli.demo import demo
 from shardforge.cli.imports import import_files
 from shardforge.cli.migrate import migrate
-from shardforge.cli.output import fail
+from shardforge.cli.output import EXIT_SUPERSEDED, explain, fail
 from shardforge.cli.recover import recover
 from shardforge.cli.remote import Remote, with_remote
 from shardforge.cli.salvage import salvage
@@ -108,8 +108,13 @@ def _serve(settings: Config, source: Callable[[], Config]) -> None:
         raise typer.Exit(serve_together(settings, source, sockets, since))
     from shardforge.cli.serve import serve
     from shardforge.node import Node
+    from shardforge.node.membership.record import SupersededError
 
-    serve(settings, partial(Node, sockets=sockets, listening_since=since, source=source))
+    try:
+        serve(settings, partial(Node, sockets=sockets, listening_since=since, source=source))
+    except SupersededError as error:
+        explain(error)
+        raise typer.Exit(EXIT_SUPERSEDED) from None
 
 
 app.command()(demo)

@@ -9,6 +9,8 @@ import typer
 from shardforge.errors import DatabaseError
 
 EXIT_UNUSABLE = 2
+EXIT_SUPERSEDED = 78
+"""Another process is this node, and a supervisor should not start this one again. It is EX_CONFIG of sysexits.h."""
 
 
 def explain(error: DatabaseError) -> None:

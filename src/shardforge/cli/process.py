@@ -17,11 +17,12 @@ from pathlib import Path
 from struct import Struct
 from typing import Any, NamedTuple
 
-from shardforge.cli.output import EXIT_UNUSABLE, explain
+from shardforge.cli.output import EXIT_SUPERSEDED, EXIT_UNUSABLE, explain
 from shardforge.cli.serve import serve
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
+from shardforge.node.membership.record import SupersededError
 from shardforge.node.node import DRAIN_SECONDS, Node
 from shardforge.server.handover import NO_ROOM, Intake, Links
 from shardforge.server.siblings import Siblings
@@ -90,7 +91,7 @@ def run_process(
         left = serve(config, make, ready)
     except DatabaseError as error:
         explain(error)
-        return EXIT_UNUSABLE
+        return EXIT_SUPERSEDED if isinstance(error, SupersededError) else EXIT_UNUSABLE
     if left and machine is not None:
         siblings.note_metrics_port(0, 0)
         _retire(folder)

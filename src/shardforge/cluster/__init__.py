@@ -4,6 +4,7 @@ The controller (`node.controller`) calls these functions once a round with what 
 their answers.
 
     members, liveness    who belongs, and who answers
+    claims               which process is a node, when its data directory may have been copied
     links, exclusion     which links are cut, and which nodes serve meanwhile
     health               which replicas are damaged, stopped or behind
     placement            where the replicas of one shard belong

@@ -28,6 +28,8 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
     node: NodeId = NodeId(0)
     controller: NodeId = NodeId(0)
     members: list[NodeId] = []
+    claim: int = 0
+    """Its claim to the node's id (`claims.py`)."""
 
 
 class Decision(NamedTuple):

@@ -19,6 +19,7 @@ from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
 from shardforge.adapters.recursion import allow_nested_routines
 from shardforge.adapters.upstreams import LibpqUpstreams
+from shardforge.cluster.claims import Record
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
@@ -39,6 +40,8 @@ from shardforge.node.membership.arrival import Arrival
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.node.membership.join import JOIN
 from shardforge.node.membership.own_address import OwnAddress
+from shardforge.node.membership.record import SupersededError, name_of_files, read_record, write_record
+from shardforge.node.membership.takeover import Claimant
 from shardforge.node.memory import memory_metrics
 from shardforge.node.metrics import MetricValues, NodeMetrics
 from shardforge.node.monitoring import Monitoring
@@ -49,6 +52,7 @@ from shardforge.node.reports import AddressBook
 from shardforge.node.space import DiskWatch
 from shardforge.ports import Network
 from shardforge.rpc.calls import Method
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.authentication import is_trusted, origin_of
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.peer.network import PeerNetwork
@@ -142,6 +146,7 @@ class Node:
         self._started_us = self.clock.wall_us()
         self._blocking: ThreadBlocking | None = None
         self._belonging: AddressAnnouncer | None = None
+        self._taking_over: asyncio.Task[None] | None = None
         self._metrics: NodeMetrics | None = None
         self._disk: DiskWatch | None = None
 
@@ -205,12 +210,16 @@ class Node:
         if libc_order(config.sql.initial_locale or "C") is None:
             raise ConfigError(f"sql.initial_locale {config.sql.initial_locale}: expected a locale such as en_US.UTF-8")
         known = local.open_known()
+        record = read_record(local.directory)
+        if record.superseded:
+            raise SupersededError(record.superseded)
         if self._siblings is None and local.directory is not None:
             require_whole(local.directory.path)
         self.network = tcp = founding.make_peers(
             NodeId(0) if known is None else self.id, "" if known is None else known.cluster_id, self._random
         )
         tcp.own_address, tcp.trusts = self._address, self._trusts
+        tcp.claims.own, tcp.claims.holds = record.claim, known is None
         tcp.cluster_version = self._cluster_version
         tcp.own_problem = lambda: reloader.certificates.problem(self.clock.wall_us())
         if known is None and not self._seeds and self._listening_since is None:
@@ -264,6 +273,8 @@ class Node:
             self.peering.learn(AddressBook(0, NodeId(0), nodes))
         await self._address.find(self.peering.book)
         reloader.check()
+        record, files = read_record(local.directory), name_of_files(local.directory)  # the directory may be a new one
+        claimant = Claimant(self.host, self.peering, tcp, self.clock, record, self._keep_record, files, self._seeds)
         keyring = Keyring(local.key, self.peering.calls, self._keep_key, lambda: secrets.token_hex(32))
         self.admitting = AdmissionService(
             identity,
@@ -286,13 +297,15 @@ class Node:
             lambda: self.instance,
         )
         self._metrics = NodeMetrics(self.host, self.peering, tcp, self.operations, self._store_metrics)
+        peering = self.peering
         self._belonging = AddressAnnouncer(
             self.id,
-            self.peering,
+            peering,
             network,
             self.clock,
             lambda: self.controller,
-            self._address,
+            claimant,
+            lambda: self._address.find(peering.book),
             arrival.find_members,
         )
         Verification(
@@ -325,13 +338,32 @@ class Node:
         if local.directory is not None:
             self._disk = DiskWatch(self.host, local.directory, self._blocking, self.clock)
             await self._disk.start()
+        if await claimant.begin():
+            await self._work()
+        else:  # it may need nodes that are started after this one
+            self._taking_over = asyncio.create_task(self._take_over(claimant), name="takeover")
+        self._monitoring.start()
+        log.info("ready for connections on %s:%d", *self.address)
+
+    async def _take_over(self, claimant: Claimant) -> None:
+        await claimant.take_over()
+        await self._work()
+
+    async def _work(self) -> None:
+        """Start the replicas and the incarnations. This process holds its id."""
+        assert self.host is not None, "opened"
+        assert self.lifecycle is not None, "made"
         self.host.start()
         self.lifecycle.start()
         self.sessions.stale_reads = self.lifecycle.stale_reads
         if self.host.find_meta() is not None and self.host.meta.alone:
             await self.lifecycle.first_incarnation()
-        self._monitoring.start()
-        log.info("ready for connections on %s:%d", *self.address)
+
+    async def _keep_record(self, record: Record) -> None:
+        directory = self._local.directory
+        assert self._blocking is not None, "running"
+        if directory is not None:
+            await self._blocking.run(lambda: write_record(directory, record))
 
     async def _keep_key(self, key: ClusterKey) -> None:
         directory = self._local.directory
@@ -356,9 +388,15 @@ class Node:
         )
 
     async def dismissed(self) -> None:
-        """Return when this node has left the cluster, and is to stop."""
+        """Return when this node has left the cluster, and is to stop. Raises SupersededError, and it is to stop too."""
         assert self._belonging is not None, "running"
-        await self._belonging.end()
+        try:
+            if self._taking_over is not None:
+                await self._taking_over
+            await self._belonging.end()
+        except SupersededError:
+            self.sessions.stopping = True  # it can serve nobody, so it does not linger
+            raise
 
     def metrics(self) -> MetricValues:
         """Metrics for monitoring. To be called on the event loop."""
@@ -434,6 +472,7 @@ class Node:
 
     async def _release(self) -> None:
         self._metrics = None
+        await cancel_all([self._taking_over])
         await self._monitoring.stop()
         if self._disk is not None:
             await self._disk.stop()

@@ -30,6 +30,8 @@ class Relayed(msgspec.Struct, frozen=True, array_like=True):
     method: str
     body: bytes
     seconds: float
+    claim: int = 0
+    """The origin's claim to its id. The nodes on the way may not know of a higher one."""
 
 
 RELAY: Final = Method("relay", Relayed, bytes)
@@ -41,6 +43,9 @@ class Detours:
     def __init__(self, node: NodeId, network: Network) -> None:
         self.ways: Mapping[NodeId, Sequence[NodeId]] = {}
         """The nodes through which each node behind a cut is reached, ending with that node."""
+        self.claim = 0
+        self.admit: Callable[[NodeId, int], bool] = lambda _node, _claim: True
+        """Says whether a process with this claim may speak as that node."""
         self._node = node
         self._network = network
         self._handlers: dict[str, CallHandler] = {}
@@ -86,7 +91,7 @@ class Detours:
         way = self.ways.get(node)
         if way is None:
             return self._network.call(node, method, body, seconds)
-        return self._pass_on(Relayed(self._node, way, method, body, seconds))
+        return self._pass_on(Relayed(self._node, way, method, body, seconds, self.claim))
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Set the handler for the frames that arrive, by whichever way."""
@@ -111,6 +116,8 @@ class Detours:
         relayed = unpack(body, Relayed)
         if relayed.way:
             return self._pass_on(relayed)
+        if not self.admit(relayed.origin, relayed.claim):
+            raise NetworkError(f"another process has taken over as node {relayed.origin}", "08006")
         handler = self._handlers.get(relayed.method)
         if handler is None:
             raise NetworkError(f'node {self._node} does not answer "{relayed.method}" by way of others', "08P01")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -24,6 +24,7 @@ from shardforge.shard.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.machine import Opened
 from shardforge.shard.passes import Passes
 from shardforge.shard.peers import Peers
+from shardforge.shard.repair.floors import Floor, admit
 from shardforge.shard.repair.reopen import Reopener
 from shardforge.shard.repair.salvage import read_everything
 from shardforge.shard.repair.scrub import Scrub
@@ -93,6 +94,8 @@ class Host:
         """Damage on this node's disk that cost nothing; see `storage.layout`."""
         self.frozen: dict[ShardId, ReadOnly] = {}
         """Damaged shards that no other node has: nothing is written there, so that no more is lost."""
+        self.floors: Mapping[ShardId, Floor] = {}
+        """What the replicas may have promised before this node moved to its address."""
         self.disk = NodeSpace()
         self.file_budget: FileBudget | None = None
         """None where replicas have no files."""
@@ -545,7 +548,8 @@ class Host:
                     log.warning("node %d: %s", sender, error)
             elif replica is not None and message.sender == sender:
                 try:
-                    replica.step(message)
+                    if shard not in self.floors or admit(replica.raft, self.floors[shard], message):
+                        replica.step(message)
                 except DamageError as damage:
                     replica.fail(damage)
                 except Exception as error:

@@ -2,16 +2,20 @@
 
 What is simulated is the ports and the crash: a node that crashes keeps what its files had made durable, and nothing
 else. What a session was doing is never heard of again.
+Only nodes whose disks were copied announce their addresses, and ask whether they are superseded. The others never move.
 """
 
 from __future__ import annotations
 
 import asyncio
+import copy
 import random
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from shardforge.cluster.claims import Record
+from shardforge.cluster.founding import Presence
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
@@ -23,6 +27,12 @@ from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
 from shardforge.node.keyring import Keyring
 from shardforge.node.lifecycle import Lifecycle
+from shardforge.node.membership.address import AddressAnnouncer
+from shardforge.node.membership.discovery import WHO
+from shardforge.node.membership.record import SupersededError
+from shardforge.node.membership.takeover import Claimant
+from shardforge.node.reports import AddressBook
+from shardforge.rpc.calls import pack
 from shardforge.server.sessions import Sessions
 from shardforge.shard.descriptor import ShardDescriptor, initial_shards
 from shardforge.shard.files import MemoryFiles, Shelf
@@ -39,6 +49,7 @@ from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 from shardforge.storage.damage import DamageError
+from shardforge.storage.files import failure
 from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.hosts import replica_options
 from shardforge.txn.store import Store
@@ -147,6 +158,14 @@ class SimNode:
         )
         self._settings = settings
         self._everyone = {NodeId(n): f"node{n}" for n in range(1, nodes + 1)}
+        """The addresses on the node's disk."""
+        self.address = self._everyone[self.id]
+        self.record = Record(address=self.address, files=self.address)
+        """The claims on the node's disk. Each address has files of its own."""
+        self._twin: SimNode | None = None
+        self._was_copied = False
+        self._announcer: AddressAnnouncer | None = None
+        self._belonging: asyncio.Task[None] | None = None
         self._observers = {NodeId(n) for n in range(nodes - observers + 1, nodes + 1)}
         self._forked: Shelf = {}
         self._held: set[ShardId] = set()
@@ -205,6 +224,10 @@ class SimNode:
     @property
     def locks_lost(self) -> int:
         """How often this node's leaders have taken a silent process's locks, in all its lives."""
+        return self._own_locks_lost + (0 if self._twin is None else self._twin.locks_lost)
+
+    @property
+    def _own_locks_lost(self) -> int:
         return self._locks_lost_before + (self.services.leaders.locks_lost if self.running else 0)
 
     @property
@@ -244,13 +267,14 @@ class SimNode:
     # ---- life ------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start over the files that there are."""
+        """Start over the files that there are, unless they are superseded."""
         world = self._world
+        if self.record.superseded:
+            return
         self._starts += 1
         self.sessions = self._new_sessions()
-        self._network = network = SimNetwork(world, self.id)
-        for node, address in self._everyone.items():
-            network.set_address(node, address)
+        self._network = network = SimNetwork(world, self.id, self.address, f"{self.address} at {self._starts}")
+        network.claims.holds = False
         blocking = SimBlocking(world, self.id)
         options = replica_options(self._config)._replace(
             flush_entries=FLUSH_ENTRIES,
@@ -277,9 +301,10 @@ class SimNode:
         services = ShardServices(
             host, network, self._everyone.keys, self.clock, blocking, retention_us, read_remote_filter
         )
-        live, address = self.sessions.connected.live, self._everyone[self.id]
+        live, address = self.sessions.connected.live, self.address
         version = self._kept_version
         self._peering = self.agent(services, None, network, blocking, self.clock, lambda: address, live, version)
+        self._peering.learn(AddressBook(0, NodeId(0), list(self._everyone.items())))
         self.lifecycle = Lifecycle(
             live,
             services,
@@ -295,9 +320,99 @@ class SimNode:
             Keyring(self.key, self._peering.calls, self._keep_key, lambda: f"node {self.id} at {self._starts}"),
             self.clock.wall_us(),
         )
+        claimant = self._claimant(host, self._peering, network, blocking)
+        if claimant.resume():
+            self._work()
+        if self._was_copied:
+            self._belonging = asyncio.create_task(self._belong(None if network.claims.holds else claimant))
+
+    def _work(self) -> None:
+        assert self.host is not None, "running"
+        assert self.lifecycle is not None, "running"
         self.sessions.connected.stale_reads = self.lifecycle.stale_reads
-        host.start()
+        self.host.start()
         self.lifecycle.start()
+
+    def _claimant(self, host: Host, peering: NodeAgent, network: SimNetwork, blocking: SimBlocking) -> Claimant:
+        """The node's claim to its id. From here on it answers what the others ask about theirs."""
+
+        def store(record: Record) -> None:
+            if self.host is host:
+                self.record = record
+
+        async def write(record: Record) -> None:
+            try:
+                await blocking.run(lambda: store(record))
+            except OSError as error:
+                raise failure(error, "write the claims") from error
+
+        async def present(_body: bytes) -> bytes:
+            claims = network.claims
+            return pack(Presence(claims.run, [], cluster_id=network.cluster_id, node=self.id, claim=claims.own))
+
+        network.serve_by_address(WHO.name, present)
+        claimant = Claimant(host, peering, network, self.clock, self.record, write, self.address, ())
+        self._announcer = AddressAnnouncer(
+            self.id, peering, network, self.clock, lambda: self.controller, claimant, _nothing, _nothing
+        )
+        return claimant
+
+    async def _belong(self, claimant: Claimant | None) -> None:
+        """Get the id by `claimant`, if there is one. Then run until this process is superseded."""
+        assert self._announcer is not None, "running"
+        try:
+            if claimant is not None:
+                if not await claimant.begin():
+                    await claimant.take_over()
+                self._work()
+            while True:  # tests take a node back that has left
+                await self._announcer.end()
+                await self.clock.sleep(DOWN_AFTER_SECONDS)
+        except SupersededError:
+            self._belonging = None
+            await self.crash()
+
+    # ---- copies ----------------------------------------------------------------------------------
+
+    def copy_to(self, address: str) -> SimNode:
+        """A node that does not run yet, at another address, with what a crash would leave of this one's disk now."""
+        if self.running and not self._was_copied:
+            self._belonging = asyncio.create_task(self._belong(None))
+        self._was_copied = True
+        twin = copy.copy(self)
+        twin.host = twin.lifecycle = twin._belonging = None
+        twin._locks_lost_before, twin.sessions = 0, self._new_sessions()
+        twin.take_disk_of(self, address)
+        self._twin = twin
+        return twin
+
+    async def forget_copy(self) -> None:
+        """End the copy, if it runs."""
+        if (twin := self._twin) is not None:
+            if twin.running:
+                await twin.crash()
+            self._twin, self._locks_lost_before = None, self._locks_lost_before + twin.locks_lost
+
+    def take_disk_of(self, node: SimNode, address: str) -> None:
+        """Have what a crash would leave of a node's disk now, and an address, from the next start on."""
+        host, peering = node.host, node._peering
+        shards, files, forked = dict(node._shards), dict(node._files), dict(node._forked)
+        self.address, self.record, self.key, self._kept_version = address, node.record, node.key, node.version
+        self._everyone = dict(node._everyone)
+        if host is not None and peering is not None:
+            self._everyone.update(peering.book.nodes)
+            for shard, (made, child) in forked.items():  # also one that had no replica yet
+                if shard not in shards:
+                    shards[shard], files[shard] = made, child
+            gone = node._held - {replica.id for replica in host.replicas} - host.lost.keys()
+            shards = {shard: what for shard, what in shards.items() if shard not in gone}
+        for shard in shards:
+            engine, log = files[shard].engine, files[shard].log
+            kept = self._world.random.randint(0, engine.unflushed_count)
+            files[shard] = MemoryFiles(engine.crash(kept), log.crash(), forked)
+        self._shards, self._files, self._forked = shards, files, forked
+
+    # ---- disks and crashes -----------------------------------------------------------------------
 
     def _open(self, shard: ShardDescriptor) -> MemoryFiles:
         if self.host is not None:  # a replica that is new here: what an earlier one left was deleted
@@ -328,26 +443,24 @@ class SimNode:
         self._world.resume(self.id)  # a process that stands still can be killed
         sessions = self.sessions.kill()
         host.kill()
-        self._locks_lost_before, self._kept_version = self.locks_lost, self.version
+        self._locks_lost_before = self._own_locks_lost
+        self.take_disk_of(self, self.address)
         self.host = self.lifecycle = None
+        if self._belonging is not None:
+            self._belonging.cancel()
         dying = asyncio.create_task(_clear_up(lifecycle, sessions))
         self._dying.add(dying)
         dying.add_done_callback(self._dying.discard)
-        for shard, (made, forked) in self._forked.items():  # also one that had no replica yet
-            if shard not in self._shards:
-                self._shards[shard], self._files[shard] = made, forked
-        gone = self._held - {replica.id for replica in host.replicas} - host.lost.keys()
-        self._shards = {shard: what for shard, what in self._shards.items() if shard not in gone}
-        for shard in self._shards:
-            files = self._files[shard]
-            kept = self._world.random.randint(0, files.engine.unflushed_count)
-            self._files[shard] = MemoryFiles(files.engine.crash(kept), files.log.crash(), self._forked)
         await asyncio.sleep(0)
 
     async def cleared_up(self) -> None:
         """Return when the tasks of its crashed runs have ended. These reach neither disk nor network, and time out."""
         if self._dying:
             await asyncio.wait(self._dying)
+
+
+async def _nothing() -> None:
+    """A simulated node knows its own address, and has no list of others."""
 
 
 async def _clear_up(lifecycle: Lifecycle, sessions: asyncio.Future[Any]) -> None:
@@ -357,6 +470,7 @@ async def _clear_up(lifecycle: Lifecycle, sessions: asyncio.Future[Any]) -> None
 async def end_all(nodes: Sequence[SimNode]) -> None:
     """Crash the nodes that run, and wait until nothing of them is left."""
     for node in nodes:
+        await node.forget_copy()
         if node.running:
             await node.crash()
     for node in nodes:

@@ -16,6 +16,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.shard.replica import Replica
 from shardforge.sim.ailments import AILMENTS, far
 from shardforge.sim.clock_jumps import ClockJumps
+from shardforge.sim.clones import Clones
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode
 from shardforge.sim.cuts import cut_link
 from shardforge.sim.world import Weather, World
@@ -60,6 +61,7 @@ class Faults:
         """Shards that became a part of others, as far as the controller could tell."""
         self.mistakes: list[str] = []
         """The unexpected consequences of faults."""
+        self.clones = Clones(world, nodes, self.mistakes)
         self.damages = 0
         """Replicas of which a disk lost bytes."""
         self.interruptions = 0
@@ -209,13 +211,21 @@ class Faults:
     def _whole_shards(self) -> list[ShardId]:
         """The shards that have all their replicas, none of them damaged."""
         hosts = [node.host for node in self._nodes if node.host is not None]
-        if len(hosts) < len(self._nodes):
+        if len(hosts) < len(self._nodes) or self.clones.under_way:
             return []
         replicas = [replica for host in hosts for replica in host.replicas]
         flawed = {shard for host in hosts for shard in host.damaged()}
         flawed |= {replica.id for replica in replicas if not _is_whole(replica)}
         counts = Counter(replica.id for replica in replicas)  # a member of a new shard may have no replica yet
         return sorted(shard for shard, count in counts.items() if count >= FACTOR and shard not in flawed)
+
+    async def clone(self, node: SimNode, seconds: float) -> None:
+        """A copy of a node's disk is started elsewhere. A stale copy beside a damaged replica could lose commits."""
+        hosts = [one.host for one in self._nodes if one.host is not None]
+        replicas = [replica for host in hosts for replica in host.replicas]
+        sound = all(_is_sound(one) and len(one.members.voters) >= FACTOR for one in replicas)
+        if sound and len(hosts) == len(self._nodes) and not any(host.lost for host in hosts):
+            await self.clones.clone(node, seconds)
 
     async def clock(self, node: SimNode, seconds: float) -> None:
         """The time of day is wrong for a while, at one node or at several."""
@@ -346,6 +356,7 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "broken-disk": Faults.broken_disk,
     "full-disk": Faults.full_disk,
     "damage": Faults.damage,
+    "clone": Faults.clone,
     "clock": Faults.clock,
     "pause": Faults.pause,
     "exile": Faults.exile,
@@ -360,9 +371,12 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
 def _is_whole(replica: Replica) -> bool:
     """Whether a replica works, and its group has all the voters that it is to have."""
     members = replica.members
+    return _is_sound(replica) and len(members.voters) == FACTOR and not members.voters_outgoing
+
+
+def _is_sound(replica: Replica) -> bool:
     spoiled = isinstance(replica.engine, MemoryEngine) and replica.engine.spoiled
-    settled = len(members.voters) == FACTOR and not members.voters_outgoing
-    return replica.failure is None and replica.damage is None and not spoiled and settled
+    return replica.failure is None and replica.damage is None and not spoiled
 
 
 async def _until(holds: Callable[[], bool], seconds: float) -> None:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
+from shardforge.cluster.claims import Claims
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler, refused
@@ -55,6 +56,8 @@ class _Call(NamedTuple):
     method: str
     body: bytes
     answer: asyncio.Future[bytes]
+    by_address: bool = False
+    """Whether it is for whichever process is at an address, so that no claims are compared."""
 
     def settle(self, outcome: bytes | BaseException) -> None:
         """Give the caller the outcome, unless it has given up."""
@@ -71,16 +74,21 @@ class _Call(NamedTuple):
 
     def parcel(self, deliver: Callable[[], None], *, is_answer: bool) -> Parcel:
         """The call, or its answer, as a scene sees it."""
-        return Parcel(self.asker._node, self.to, self.method, self.body, is_answer, deliver, self.time_out)
+        return Parcel(self.asker.node, self.to, self.method, self.body, is_answer, deliver, self.time_out)
 
 
 class SimNetwork:
     """The network as one running node sees it."""
 
-    def __init__(self, world: World, node: NodeId) -> None:
+    cluster_id = "simulated"
+
+    def __init__(self, world: World, node: NodeId, address: str, run: str) -> None:
+        self.claims = Claims(run)
+        self.claims.on_higher = self._lost
+        self._address = address
         self._world = world
-        self._node = node
-        self._known: set[NodeId] = set()
+        self.node = node
+        self._known: dict[NodeId, str] = {}
         self._take: Callable[[NodeId, bytes], None] = lambda _sender, _frame: None
         self._lose: Callable[[NodeId], None] = lambda _node: None
         self._break: Callable[[NodeId], None] = lambda _node: None
@@ -93,32 +101,49 @@ class SimNetwork:
         self._answers: Counter[NodeId] = Counter()
         self._waiting: list[Callable[[], None]] = []
         """The deliveries that arrived while the node was paused."""
-        world.networks[node] = self
+        world.networks[address] = self
 
     def close(self) -> None:
         """The node is gone: nothing reaches it, and it says nothing more. Who waits for its answers loses them."""
         if not self._closed:
-            del self._world.networks[self._node]
+            del self._world.networks[self._address]
             for other in self._world.networks.values():
-                asyncio.get_running_loop().call_later(self._world.delay(), other._lost, self._node)
+                if self._speaks_with(other):
+                    asyncio.get_running_loop().call_later(self._world.delay(), other._lost, self.node)
             for node in sorted(self._known):
                 self._break(node)
         answering, self._answering = self._answering, {}
         for answer, call in answering.values():
             answer.cancel()
-            self._miss(call, self._node, call.asker._node)
+            self._miss(call, self.node, call.asker.node)
 
     @property
     def _closed(self) -> bool:
-        return self._world.networks.get(self._node) is not self
+        return self._world.networks.get(self._address) is not self
 
     def set_address(self, node: NodeId, address: str) -> None:
         """Speak to a node from now on."""
-        self._known.add(node)
+        self._known[node] = address
 
     def forget(self, node: NodeId) -> None:
         """Speak to it no more."""
-        self._known.discard(node)
+        self._known.pop(node, None)
+
+    def _process_of(self, node: NodeId) -> SimNetwork | None:
+        """The process that this one reaches as a node, if it runs."""
+        other = self._world.networks.get(self._known.get(node, ""))
+        return other if other is not None and other.node == node else None
+
+    def _speaks_with(self, other: SimNetwork) -> bool:
+        """Whether the handshake of two members would succeed. Each learns the other's claim by it."""
+        mine, theirs = self.claims, other.claims
+        if not (mine.holds and theirs.holds) or self._is_apart(other):
+            return False
+        return theirs.admit(self.node, mine.own) and mine.admit(other.node, theirs.own)
+
+    def _is_apart(self, other: SimNetwork | None) -> bool:
+        apart = self._world.apart
+        return bool(apart) and other is not None and frozenset((self._address, other._address)) in apart
 
     def progress(self, node: NodeId) -> int:
         """The answers that have come from a node."""
@@ -130,9 +155,9 @@ class SimNetwork:
 
     def is_clear(self, node: NodeId) -> bool:
         """Whether each side can have a connection to the other. A cut is silent, so it does not show here."""
-        other, ways = self._world.networks.get(node), ((self._node, node), (node, self._node))
-        known = other is not None and node in self._known and self._node in other._known
-        return known and not self._closed and self._world.blocked.isdisjoint(ways)
+        other, ways = self._process_of(node), ((self.node, node), (node, self.node))
+        known = other is not None and other._process_of(self.node) is self and self._speaks_with(other)
+        return known and self._world.blocked.isdisjoint(ways)
 
     def on_broken(self, handler: Callable[[NodeId], None]) -> None:
         """Set the handler for a connection that has ended."""
@@ -143,7 +168,7 @@ class SimNetwork:
         self._lose = handler
 
     def _lost(self, node: NodeId) -> None:
-        if not self._closed and (node, self._node) not in self._world.cut | self._world.blocked:
+        if not self._closed and (node, self.node) not in self._world.cut | self._world.blocked:
             self._when_awake(partial(self._lose, node))
             self._broken(node)
 
@@ -173,28 +198,28 @@ class SimNetwork:
             self._break_after(world.delay(), node)
         twice = world.weather.duplicates and world.random.random() < world.weather.duplicates
         for _ in range(2 if twice else 1):
-            loop.call_later(late_seconds + world.transit(self._node, node), self._deliver, node, rest)
+            loop.call_later(late_seconds + world.transit(self.node, node), self._deliver, node, rest)
 
     def _raft_parcel(self, node: NodeId, raft: Sequence[wire.Addressed]) -> Parcel:
         deliver = partial(self._deliver, node, wire.Frame(0, raft))
-        return Parcel(self._node, node, RAFT, wire.encode(raft), False, deliver, lambda: None)
+        return Parcel(self.node, node, RAFT, wire.encode(raft), False, deliver, lambda: None)
 
     def _call_parcel(self, node: NodeId, envelope: wire.Envelope) -> Parcel:
         number = envelope[2]
         deliver = partial(self._deliver, node, wire.Frame(-number, calls=[envelope]))
-        time_out = partial(self._time_out, self._node, node, number)
-        return Parcel(self._node, node, wire.METHOD, wire.encode(envelope), False, deliver, time_out, None, True)
+        time_out = partial(self._time_out, self.node, node, number)
+        return Parcel(self.node, node, wire.METHOD, wire.encode(envelope), False, deliver, time_out, None, True)
 
     def _answer_parcel(self, node: NodeId, returned: wire.Returned) -> Parcel:
         number, answer = returned
         deliver = partial(self._deliver, node, wire.Frame(0, answers=[returned]))
-        time_out = partial(self._time_out, node, self._node, number)
+        time_out = partial(self._time_out, node, self.node, number)
         data = None if isinstance(answer, bytes) else wire.encode(answer)
-        return Parcel(node, self._node, wire.METHOD, self._asked[node, number], True, deliver, time_out, data, True)
+        return Parcel(node, self.node, wire.METHOD, self._asked[node, number], True, deliver, time_out, data, True)
 
     def _time_out(self, caller: NodeId, called: NodeId, number: int) -> None:
         """Let a caller take one call of a frame for lost."""
-        if (network := self._world.networks.get(caller)) is not None:
+        if (network := self if caller == self.node else self._process_of(caller)) is not None:
             network._when_awake(partial(network._receive, called, wire.Frame(0, answers=[(number, None)])))
 
     def _passes(self, parcel: Parcel) -> bool:
@@ -203,7 +228,7 @@ class SimNetwork:
 
     def _post(self, parcel: Parcel, late_seconds: float = 0.0) -> None:
         if self._passes(parcel):
-            transit = self._world.transit(self._node, parcel.sender if parcel.is_answer else parcel.to)
+            transit = self._world.transit(self.node, parcel.sender if parcel.is_answer else parcel.to)
             asyncio.get_running_loop().call_later(late_seconds + transit, parcel.deliver)
 
     def _lateness(self) -> float:
@@ -212,17 +237,18 @@ class SimNetwork:
         return chance.uniform(0, chance.choice(LATE_SECONDS_MAX)) if share and chance.random() < share else 0.0
 
     def _deliver(self, node: NodeId, frame: wire.Frame[Any, Any]) -> None:
-        to, blocked = self._reached(node), (self._node, node) in self._world.blocked
-        if to is not None and not blocked:
-            to._when_awake(partial(to._receive, self._node, frame))
+        to, blocked = self._process_of(node), (self.node, node) in self._world.blocked
+        if to is not None and self._reaches(to) and not blocked:
+            to._when_awake(partial(to._receive_from, self, frame))
         elif frame.calls or frame.answers:
-            self._break_after(self._noticed_after(silent=blocked or (self._node, node) in self._world.cut), node)
+            silent = blocked or (self.node, node) in self._world.cut or self._is_apart(to)
+            self._break_after(self._noticed_after(silent=silent), node)
 
     def _break_after(self, seconds: float, node: NodeId) -> None:
         """Both ends learn that the connection to a node has ended."""
         asyncio.get_running_loop().call_later(seconds, self._broken, node)
-        if (other := self._world.networks.get(node)) is not None:
-            asyncio.get_running_loop().call_later(seconds, other._broken, self._node)
+        if (other := self._process_of(node)) is not None:
+            asyncio.get_running_loop().call_later(seconds, other._broken, self.node)
 
     def _noticed_after(self, *, silent: bool) -> float:
         """The seconds after which TCP would tell of a loss."""
@@ -231,21 +257,26 @@ class SimNetwork:
             return SILENCE_SECONDS
         return world.random.uniform(0, BREAK_SECONDS_MAX) if world.weather.loss else world.delay()
 
+    def _receive_from(self, sender: SimNetwork, frame: wire.Frame[Any, Any]) -> None:
+        if self.claims.admit(sender.node, sender.claims.own):  # it may have been superseded while this node stood still
+            self._receive(sender.node, frame)
+
     def _receive(self, sender: NodeId, frame: wire.Frame[Any, Any]) -> None:
         for envelope in frame.calls:
             self._asked[sender, envelope[2]] = wire.encode(envelope)
         data = wire.encode(frame)
         self._world.deliveries += 1
-        self._world.note(b"%d>%d %s" % (sender, self._node, data))
+        self._world.note(b"%d>%d %s" % (sender, self.node, data))
         self._take(sender, data)
 
-    def _reached(self, node: NodeId) -> SimNetwork | None:
-        """The other node's network, if something that we sent comes through to it."""
-        to = self._world.networks.get(node)
-        return to if to is not None and self._world.arrives(self._node, node) else None
+    def _reaches(self, to: SimNetwork, *, by_address: bool = False) -> bool:
+        """Whether something that we sent comes through to another process."""
+        if to._closed or not self._world.arrives(self.node, to.node):
+            return False
+        return not self._is_apart(to) if by_address else self._speaks_with(to)
 
     def _when_awake(self, work: Callable[[], None]) -> None:
-        if self._world.paused(self._node):
+        if self._world.paused(self.node):
             self._waiting.append(work)
         else:
             work()
@@ -270,33 +301,49 @@ class SimNetwork:
         """Ask another node; what it answers, or a DatabaseError."""
         if self._closed or node not in self._known:
             return refused(NetworkError(f"the address of node {node} is not known", "08006"))
-        loop, world = asyncio.get_running_loop(), self._world
-        call, late_seconds = _Call(self, node, method, body, loop.create_future()), self._lateness()
+        call = _Call(self, node, method, body, asyncio.get_running_loop().create_future())
+        return self._call(call, self._process_of(node), seconds)
+
+    async def ask(self, address: str, method: str, body: bytes, timeout: float) -> bytes:
+        """Call whichever process is at an address. Raises DatabaseError."""
+        to = self._world.networks.get(address)
+        if self._closed or to is None:
+            raise NetworkError(f"{address} cannot be reached", "08006")
+        call = _Call(self, to.node, method, body, asyncio.get_running_loop().create_future(), by_address=True)
+        return await self._call(call, to, timeout)
+
+    def serve_by_address(self, method: str, handler: Callable[[bytes], Awaitable[bytes]]) -> None:
+        """Set the handler for such calls."""
+        self.serve(method, lambda _sender, body: handler(body))
+
+    def _call(self, call: _Call, to: SimNetwork | None, seconds: float) -> asyncio.Future[bytes]:
+        loop, world, late_seconds = asyncio.get_running_loop(), self._world, self._lateness()
         timer = loop.call_later(world.delay() if late_seconds else seconds, call.time_out)
         call.answer.add_done_callback(lambda _: timer.cancel())
-        self._post(call.parcel(partial(self._ask, call, world.networks.get(node)), is_answer=False), late_seconds)
+        self._post(call.parcel(partial(self._ask, call, to), is_answer=False), late_seconds)
         return call.answer
 
     def _ask(self, call: _Call, to: SimNetwork | None) -> None:
         """A call may outlive its caller, but its connection ends with the process that was called."""
-        if to is not None and self._reached(call.to) is to and (self._node, call.to) not in self._world.blocked:
+        blocked = (self.node, call.to) in self._world.blocked
+        if to is not None and self._reaches(to, by_address=call.by_address) and not blocked:
             to._when_awake(partial(to._answer, call))
         else:
-            self._miss(call, self._node, call.to)
+            self._miss(call, self.node, call.to, apart=self._is_apart(to))
 
-    def _miss(self, call: _Call, sender: NodeId, to: NodeId) -> None:
+    def _miss(self, call: _Call, sender: NodeId, to: NodeId, *, apart: bool = False) -> None:
         """A call or its answer is lost, and the caller learns of it as soon as TCP would."""
         world = self._world
-        silent = (sender, to) in world.cut or (call.asker._node, call.to) in world.blocked
+        silent = apart or (sender, to) in world.cut or (call.asker.node, call.to) in world.blocked
         asyncio.get_running_loop().call_later(self._noticed_after(silent=silent), call.time_out)
 
     def _answer(self, call: _Call) -> None:
         handler = self._handlers.get(call.method)
         if handler is None:
-            self._tell(call, NetworkError(f'node {self._node} does not answer "{call.method}"', "08P01"))
+            self._tell(call, NetworkError(f'node {self.node} does not answer "{call.method}"', "08P01"))
             return
         try:
-            answer = handler(call.asker._node, call.body)
+            answer = handler(call.asker.node, call.body)
         except Exception as error:  # noqa: BLE001  # whatever it is, the caller is told
             self._tell(call, error)
             return
@@ -323,11 +370,11 @@ class SimNetwork:
 
     def _hand_over(self, call: _Call, outcome: bytes | BaseException) -> None:
         asker = call.asker
-        if not self._closed and self._reached(asker._node) is asker:
+        if not self._closed and self._reaches(asker, by_address=call.by_address):
             asker._when_awake(partial(asker._take_answer, call, outcome))
         else:
-            self._miss(call, self._node, asker._node)
+            self._miss(call, self.node, asker.node, apart=self._is_apart(asker))
 
     def _take_answer(self, call: _Call, outcome: bytes | BaseException) -> None:
-        self._answers[call.to] += 1
+        self._answers[call.to] += not call.by_address
         call.settle(outcome)

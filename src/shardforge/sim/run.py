@@ -69,6 +69,9 @@ class Report:
     """Replicas of which a disk lost bytes."""
     interruptions: int = 0
     """Snapshots that were disturbed in the midst of their transfer."""
+    refused_copies: int = 0
+    takeovers: int = 0
+    """Copies of disks that have taken their originals' places."""
     deliveries: int = 0
     trace: int = 0
     violations: list[str] = field(default_factory=list)
@@ -235,6 +238,7 @@ class _Simulation:
         report.merges = self._faults.merges
         report.moves = self._faults.moves
         report.damages = self._faults.damages
+        report.refused_copies, report.takeovers = self._faults.clones.refused, self._faults.clones.takeovers
         report.violations += self._faults.mistakes
         report.violations += [] if self._upgrade is None else self._upgrade.violations
         report.interruptions = self._faults.interruptions

@@ -53,7 +53,10 @@ class World:
         self.random = random.Random(seed)
         self.time = TrueTime()
         self.weather = Weather()
-        self.networks: dict[NodeId, SimNetwork] = {}
+        self.networks: dict[str, SimNetwork] = {}
+        """The running processes, by their addresses. A copy has its original's id, and shares the faults of that id."""
+        self.apart: set[frozenset[str]] = set()
+        """Pairs of addresses between which nothing passes."""
         self.intercept: Callable[[Parcel], bool] = lambda _parcel: False
         """Sees every message. True takes it out of the network, for a scripted scene to deliver."""
         self.watch: Callable[[Parcel], None] = lambda _parcel: None
@@ -129,8 +132,9 @@ class World:
         event = self._paused.pop(node, None)
         if event is not None:
             event.set()
-            if node in self.networks:
-                self.networks[node].wake()
+            for network in self.networks.values():
+                if network.node == node:
+                    network.wake()
 
     def paused(self, node: NodeId) -> bool:
         """Whether the node stands still."""

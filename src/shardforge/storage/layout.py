@@ -3,6 +3,7 @@
     <data_directory>/
       cluster/cluster.toml  node.toml      identity and membership; written by rename, never in place
               key.toml                     the secret by which nodes prove that they are members
+              claims.toml                  which process is which node; see `cluster.claims`
               lock                         held while a server uses the directory
       shards/shard_001/data/               the engine's files; see `engine_folders`
                       /wal/                the shard's Raft log
@@ -324,16 +325,18 @@ class DataDirectory:
 
     def write_identity(self, identity: ClusterIdentity) -> None:
         """Replace cluster.toml."""
-        self._write(
-            self._cluster_file,
-            {
-                "cluster_id": identity.cluster_id,
-                "name": identity.name,
-                "members": list(identity.members),
-                "addresses": list(identity.addresses),
-                "observers": list(identity.observers),
-            },
-        )
+        names: dict[str, Value] = {"cluster_id": identity.cluster_id, "name": identity.name}
+        nodes: dict[str, Value] = {"members": identity.members, "addresses": identity.addresses}
+        self._write(self._cluster_file, names | nodes | {"observers": identity.observers})
+
+    def read_claims(self) -> dict[str, Any]:
+        """The content of claims.toml; empty where there is none. Raises DamageError."""
+        file = self.path / "cluster" / "claims.toml"
+        return self._read(file) if file.exists() or file.with_name(file.name + _COPY).exists() else {}
+
+    def write_claims(self, values: Mapping[str, Value]) -> None:
+        """Replace claims.toml."""
+        self._write(self.path / "cluster" / "claims.toml", values)
 
     # ---- shards ----------------------------------------------------------------------------------
 

@@ -117,7 +117,7 @@ async def a_small_page_meets_an_intent(s: Stage) -> None:
 
 async def calls_keep_coming(s: Stage) -> None:
     s.cluster.world.delay = lambda: 0.0
-    network = s.cluster.world.networks[CLIENT]
+    network = s.cluster.world.networks[s.cluster[CLIENT].address]
     await handle(s).ask(Describe())
     began = now()
     with patch.object(network, "send", wraps=network.send) as send:
@@ -133,7 +133,7 @@ async def a_lone_call_is_answered_as_it_is_read(s: Stage) -> None:
     s.cluster.world.delay = lambda: 0.0
     await handle(s).ask(Describe())
     await handle(s).ask(Describe())
-    held, network = s.hold(Describe), s.cluster.world.networks[LEADER]
+    held, network = s.hold(Describe), s.cluster.world.networks[s.cluster[LEADER].address]
     describe(s)
     for _ in range(10):  # no time passes, so no heartbeat comes between
         await asyncio.sleep(0)

@@ -5,7 +5,7 @@
 
 A replica that has lost what it promised must not vote as if it had not: so it is a newcomer, and never the old member.
 Until it is removed it may go on, if it can: what is damaged may be a file that few ask for.
-It stays while commits would need fewer disks without it. So of two damaged voters, one is rebuilt before the other goes.
+It stays while commits would need fewer disks without it: of two damaged voters, one is rebuilt before the other goes.
 """
 
 from __future__ import annotations

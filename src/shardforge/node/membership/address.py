@@ -3,7 +3,8 @@
 The controller asks every member how it is, all the time. A node that starts, or is asked no more, announces itself to
 the others. They learn by that where to reach it, should it have another address now, and tell it what the members' rows
 say of it, so that neither a partition nor an election is mistaken for the end.
-Invariant: nothing but the row of a node that has left ends a node.
+A member that has no connection with this process may take it for superseded, so it is asked about that (`takeover`).
+Invariant: nothing ends a node but the row of one that has left, or a member's word that another process has its id.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
-from shardforge.node.membership.own_address import OwnAddress
+from shardforge.node.membership.takeover import Claimant
 from shardforge.ports import Clock, Network
 from shardforge.rpc.calls import pack, unpack
 
@@ -52,12 +53,14 @@ class AddressAnnouncer:
         network: Network,
         clock: Clock,
         controller: Callable[[], ClusterController | None],
-        address: OwnAddress,
+        claimant: Claimant,
+        find_address: Callable[[], Awaitable[None]],
         find_members: Callable[[], Awaitable[None]],
     ) -> None:
+        self._claimant = claimant
+        self._find_address = find_address
         self._find_members = find_members
         self._node = node
-        self._address = address
         self._peering = peering
         self._network = network
         self._clock = clock
@@ -65,10 +68,11 @@ class AddressAnnouncer:
         network.serve(ANNOUNCE, self._on_announce)
 
     async def end(self) -> None:
-        """Announce this node whenever there is need; return when it is known to have left."""
+        """Announce this node whenever there is need; return when it is known to have left. Raises SupersededError."""
         unheard = True
         while True:
-            await self._address.find(self._peering.book)
+            await self._find_address()
+            await self._claimant.note_place()
             if unheard or self._peering.unasked_seconds > UNASKED_SECONDS:
                 states = await self._announce()
                 unheard = not any(states)
@@ -77,6 +81,7 @@ class AddressAnnouncer:
                     return
                 if unheard:
                     await self._find_members()
+            await self._claimant.check(seeds=unheard)
             await self._clock.sleep(TICK_SECONDS)
 
     async def _announce(self) -> list[str]:
@@ -87,7 +92,7 @@ class AddressAnnouncer:
         return await asyncio.gather(*(self._announce_to(node) for node in others))
 
     async def _announce_to(self, node: NodeId) -> str:
-        body = pack(Announcement(self._node, self._address()))
+        body = pack(Announcement(self._node, self._peering.address()))
         try:
             return unpack(await self._network.call(node, ANNOUNCE, body, ANSWER_SECONDS), str)
         except DatabaseError as error:
@@ -97,7 +102,7 @@ class AddressAnnouncer:
     async def _on_announce(self, _sender: NodeId, body: bytes) -> bytes:
         announced = unpack(body, Announcement)
         known = dict(self._peering.book.nodes).get(announced.node)
-        if known is not None and known != announced.address:
+        if known is not None and known != announced.address and not self._network.is_clear(announced.node):
             # Until its new address is in the members' row, and so in everybody's book.
             self._network.set_address(announced.node, announced.address)
         controller_node = self._peering.controller_node()

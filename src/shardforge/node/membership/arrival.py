@@ -7,7 +7,6 @@ that dial its address: they do so twice a second while they miss a node.
 from __future__ import annotations
 
 import logging
-import uuid
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -52,7 +51,7 @@ class Arrival:
         self._address = address
         self._clock = clock
         self._peering = peering
-        self._run = uuid.uuid4().hex
+        self._run = network.claims.run
         network.serve_strangers(WHO.name, self._on_who)
 
     def _presence(self, seeds: list[str]) -> Presence:
@@ -60,7 +59,8 @@ class Arrival:
         controller = None if peering is None else peering.controller_node()
         members = [] if peering is None else [node for node, _ in peering.book.nodes]
         observer = self._config.cluster.observer
-        return Presence(self._run, seeds, observer, network.cluster_id, network.node, controller or NodeId(0), members)
+        ids = network.cluster_id, network.node, controller or NodeId(0)
+        return Presence(self._run, seeds, observer, *ids, members, network.claims.own)
 
     async def _on_who(self, _standing: Standing, _body: bytes) -> bytes:
         return pack(self._presence(self._seeds))
@@ -79,6 +79,7 @@ class Arrival:
             if seeds and known:
                 local.put_aside()
                 known, self._network.node, self._network.cluster_id = None, NodeId(0), ""
+                self._network.claims.own, self._network.claims.holds = 0, True
             elif seeds:
                 log.warning("members of a cluster look for a node at this address, so this one joins them")
         if known is not None:
@@ -125,5 +126,6 @@ class Arrival:
         """Look for members at the listed addresses, in case all of them have moved at once."""
         answers, _ = await survey(self._ask, self._config.cluster.seeds)
         for address, one in answers.items():
-            if one.cluster_id == self._network.cluster_id and one.node in self._network.nodes:
+            is_member = one.cluster_id == self._network.cluster_id and one.node in self._network.nodes
+            if is_member and one.claim >= self._network.claims.known.get(one.node, 0):
                 self._network.set_address(one.node, address, unless_connected=True)

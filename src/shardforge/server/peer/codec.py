@@ -54,6 +54,9 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The answerer proves the key with this."""
     address: str = ""
     """Where a member that dials is reached, for a node that has lost its disk and with it all addresses."""
+    claim: int = 0
+    run: str = ""
+    """With these, two processes that have one id are told apart (`cluster.claims`)."""
 
 
 def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[bytes, bytes]:

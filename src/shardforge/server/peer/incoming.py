@@ -75,6 +75,8 @@ class Incoming(asyncio.Protocol):
         """`take` gets the frames, and `lost` is told of the connection's end."""
         self.node = node
         self.standing = standing
+        self.run = ""
+        """The `Hello.run` of the process that has dialled."""
         self.transport: asyncio.Transport
         self._handlers = handlers
         self._take = take

@@ -4,6 +4,7 @@ Each node dials each other it has something to say to, so between two nodes ther
 answers come on the one that we have dialled. A node says in its first frame who it is; whoever belongs to another
 cluster, or speaks no version of the protocol in common, is told so and sent away. Both sides prove that they are
 members, with their certificates or with the cluster key. Only TLS protects what they say after that.
+A member is one process: the one with the highest claim, and of two with the same claim the one that we have dialled.
 
 Calls are asked and answered as `ports.Network` shows. A call that its handler answers at once costs some 6 to 15 µs of
 processor time on both sides together, as long as several are under way: no task, no timer, a share of one write.
@@ -14,9 +15,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import uuid
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
+from shardforge.cluster.claims import Claims
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import split_address
 from shardforge.errors import DatabaseError, NetworkError
@@ -56,6 +59,8 @@ class PeerNetwork:
         self.node = node
         self.cluster_id = cluster_id
         """Empty until this node belongs to a cluster; it may then only `ask`."""
+        self.claims = Claims(uuid.uuid4().hex)
+        self.claims.on_higher = self._disconnect
         self.frames_received = 0
         self.tls = tls
         self.own_problem: Callable[[], str] = lambda: ""
@@ -75,6 +80,8 @@ class PeerNetwork:
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
         self._peers: dict[NodeId, Peer] = {}
+        self._runs: dict[NodeId, str] = {}
+        """The process that has answered when each node was last dialled."""
         self._unknown_dropped = 0
         self._other_sent = 0
         self._gone_reconnects = 0
@@ -94,6 +101,13 @@ class PeerNetwork:
             for link in [link for link in self._incoming.values() if link.standing is not Standing.PROVEN]:
                 del self._incoming[link.node]  # a member dials again at once, so it does not count as lost
                 link.transport.abort()
+
+    def _disconnect(self, node: NodeId) -> None:
+        """End both connections with a node, because another process has taken over."""
+        if node in self._peers:
+            self._peers[node].drop_link()
+        if node in self._incoming:
+            self._incoming[node].transport.abort()
 
     # ---- ports.Network ---------------------------------------------------------------------------
 
@@ -183,6 +197,16 @@ class PeerNetwork:
         """Let `handler` answer a method for whoever belongs to no cluster."""
         self._handlers.of_strangers[method.encode()] = handler
 
+    def serve_by_address(self, method: str, handler: Callable[[bytes], Awaitable[bytes]]) -> None:
+        """Answer a method for processes that prove what members have to, whether or not they hold an id."""
+
+        async def checked(standing: Standing, body: bytes) -> bytes:
+            if self._key.required and standing is not Standing.PROVEN:
+                raise NetworkError(f'"{method}" is only for nodes of the cluster', "42501")
+            return await handler(body)
+
+        self.serve_strangers(method, checked)
+
     def open_to_operators(self, method: str) -> None:
         """Answer a method of members also for commands with the key or a certificate, and for trusted ones."""
 
@@ -271,7 +295,11 @@ class PeerNetwork:
     # ---- dialling --------------------------------------------------------------------------------
 
     async def _dial(self, node: NodeId, address: str) -> Handshake:
-        hello = Hello(self.cluster_id, self.node, self.cluster_version(), address=self.own_address())
+        self._check_own_claim()
+        claim, run = self.claims.own, self.claims.run
+        hello = Hello(
+            self.cluster_id, self.node, self.cluster_version(), address=self.own_address(), claim=claim, run=run
+        )
         handshake, theirs, proven, _ = await self._dialled(address, node, hello, self._key.secret)
         if theirs.node != node or theirs.cluster_id != self.cluster_id:
             handshake.transport.abort()
@@ -283,7 +311,17 @@ class PeerNetwork:
         if self._key.required and not proven:
             handshake.transport.abort()
             raise NetworkError(f"the node at {address} does not prove the cluster key", "28000")
+        if not self.claims.admit(node, theirs.claim):
+            handshake.transport.abort()
+            raise NetworkError(f"the process at {address} is superseded as node {node}", "08006")
+        self._runs[node] = theirs.run
+        if node in self._incoming and self._incoming[node].run != theirs.run:
+            self._incoming[node].transport.abort()
         return handshake
+
+    def _check_own_claim(self) -> None:
+        if not self.claims.holds:
+            raise NetworkError(f"the process does not hold the id of node {self.node} at present", "57P03")
 
     async def _dialled(self, address: str, node: NodeId, hello: Hello, secret: str) -> Dialled:
         try:
@@ -308,8 +346,8 @@ class PeerNetwork:
             self._judge(hello, standing)
             if standing is Standing.UNKNOWN and self.trusts(handshake.transport):
                 standing = Standing.TRUSTED
-            making.append(lambda: self._link(NodeId(hello.node), standing, stranger=not hello.cluster_id))
-            return Hello(self.cluster_id, self.node)
+            making.append(lambda: self._link(hello, standing))
+            return Hello(self.cluster_id, self.node, claim=self.claims.own, run=self.claims.run)
 
         address = handshake.transport.get_extra_info("peername")
         try:
@@ -353,9 +391,20 @@ class PeerNetwork:
                 "28000",
                 hint=KEY_HINT,
             )
+        if hello.cluster_id:
+            self._judge_process(NodeId(hello.node), hello)
 
-    def _link(self, node: NodeId, standing: Standing, stranger: bool) -> Incoming:
+    def _judge_process(self, node: NodeId, hello: Hello) -> None:
+        self._check_own_claim()
+        if not self.claims.admit(node, hello.claim):
+            raise NetworkError(f"another process has taken over as node {node}", "08006")
+        if self.connected(node) and self._runs[node] != hello.run:
+            raise NetworkError(f"another process answers as node {node} at {self._peers[node].address}", "08006")
+
+    def _link(self, hello: Hello, standing: Standing) -> Incoming:
+        node, stranger = NodeId(hello.node), not hello.cluster_id
         link = Incoming(node, self._handlers, self.take_frame, self._link_lost, standing, stranger=stranger)
+        link.run = hello.run
         if stranger:
             self._strangers.add(link)
             return link

@@ -182,7 +182,7 @@ class Peer:
         """The node has another address from now on."""
         if address != self.address:
             self.address = address
-            self._drop_link()
+            self.drop_link()
             self.hurry()
 
     def hurry(self) -> None:
@@ -195,7 +195,7 @@ class Peer:
         self._closed = True
         if self._dialling is not None:
             self._dialling.cancel()
-        self._drop_link()
+        self.drop_link()
         self._drop_waiting(NetworkError(f"the connection to node {self.node} was closed", "08006"))
 
     # ---- the connection --------------------------------------------------------------------------
@@ -280,7 +280,8 @@ class Peer:
         if self._frames:
             self._wake()
 
-    def _drop_link(self) -> None:
+    def drop_link(self) -> None:
+        """End the present connection. The next frame or call dials again."""
         link, self._link = self._link, None
         if link is not None:
             link.transport.abort()

@@ -308,6 +308,44 @@ async def test_an_address_can_change_and_a_node_be_forgotten(loop: str) -> None:
         await moved.stop()
 
 
+async def copy_of_two(one: Member, claim: int) -> Member:
+    """Another process that says it is node 2."""
+    copy = Member(PeerNetwork(TWO, "c", random.Random(2)))
+    await copy.listen()
+    copy.network.claims.own = claim
+    copy.network.set_address(ONE, one.address)
+    return copy
+
+
+async def test_a_second_process_with_a_member_s_id_does_not_displace_the_one_that_answers(loop: str) -> None:
+    async with members(1, 2) as [one, two]:
+        for member in (one, two):
+            member.network.serve("echo", echo)
+        await one.network.call(TWO, "echo", b"", 5)
+        await two.network.call(ONE, "echo", b"", 5)
+        copy = await copy_of_two(one, claim=0)
+        assert "another process answers as node 2" in (await failure_of(copy.network.call(ONE, "echo", b"", 5))).message
+        assert (one.network.is_clear(TWO), two.network.reconnects) == (True, 0)
+        await copy.stop()
+
+
+async def test_a_higher_claim_ends_both_connections_with_the_former_process_for_good(loop: str) -> None:
+    async with members(1, 2) as [one, two]:
+        for member in (one, two):
+            member.network.serve("echo", echo)
+        await one.network.call(TWO, "echo", b"", 5)
+        await two.network.call(ONE, "echo", b"", 5)
+        copy = await copy_of_two(one, claim=1)
+        copy.network.claims.holds = False
+        assert "does not hold the id" in (await failure_of(copy.network.call(ONE, "echo", b"", 5))).message
+        copy.network.claims.holds = True
+        assert await copy.network.call(ONE, "echo", b"x", 5) == b"2:x"
+        await copy.stop()
+        await until(lambda: not two.network.connected(ONE))
+        assert "has taken over as node 2" in (await failure_of(two.network.call(ONE, "echo", b"", 5))).message
+        assert "is superseded" in (await failure_of(one.network.call(TWO, "echo", b"", 5))).message
+
+
 @pytest.mark.parametrize(
     ("node", "cluster", "reason"),
     [

@@ -1,0 +1,88 @@
+"""A node's record of claims (`cluster.claims`) in its data directory, and the error of a node that is superseded."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Final
+
+from shardforge.cluster.claims import Record
+from shardforge.errors import StorageError
+from shardforge.ids import NodeId, ShardId
+from shardforge.shard.repair.floors import Floor
+from shardforge.storage.damage import DamageError
+from shardforge.storage.flat_toml import Value
+from shardforge.storage.layout import DataDirectory
+
+BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+
+log = logging.getLogger("shardforge.node")
+
+
+class SupersededError(StorageError):
+    """Another process is this node, so this one must stop for good."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(
+            f"this node is superseded, and stops for good: {why}",
+            "F0000",
+            hint="To add this machine to the cluster, start it with an empty data directory and --join."
+            " To make a separate cluster of the directory, run `shardforge recover` on it.",
+        )
+
+
+def read_record(directory: DataDirectory | None) -> Record:
+    """The record of a directory; an empty one in memory, and after `shardforge recover`."""
+    if directory is None:
+        return Record()
+    try:
+        found = directory.read_claims()
+    except DamageError as error:  # the members tell their claims again, and refuse this node if it had one of its own
+        log.warning("the claims to the nodes' ids are lost: %s", error)
+        return Record()
+    if found.get("cluster_id") != directory.identity.cluster_id:
+        return Record()
+    floors = zip(found["shards"], found["terms"], found["log_terms"], found["indexes"], strict=True)
+    return Record(
+        found["claim"],
+        found["address"],
+        found["files"],
+        bool(found["settled"]),
+        {ShardId(shard): Floor(*floor) for shard, *floor in floors},
+        dict(zip(map(NodeId, found["nodes"]), found["claims"], strict=True)),
+        found["superseded"],
+    )
+
+
+def write_record(directory: DataDirectory, record: Record) -> None:
+    """Make a record durable. Blocks. Raises StorageError."""
+    floors = record.floors.values()
+    values: dict[str, Value] = {
+        "cluster_id": directory.identity.cluster_id,
+        "claim": record.claim,
+        "address": record.address,
+        "files": record.files,
+        "settled": int(record.settled),
+        "superseded": record.superseded,
+        "nodes": list(record.known),
+        "claims": list(record.known.values()),
+        "shards": list(record.floors),
+        "terms": [floor.term for floor in floors],
+        "log_terms": [floor.log_term for floor in floors],
+        "indexes": [floor.log_index for floor in floors],
+    }
+    directory.write_claims(values)
+
+
+def name_of_files(directory: DataDirectory | None) -> str:
+    """`Record.files` of a directory; empty where the system cannot tell.
+
+    It names the lock. So whoever finds the same name in the record knows that the process which wrote it has ended.
+    """
+    if directory is None:
+        return ""
+    try:
+        lock = (directory.path / "cluster" / "lock").stat()
+        return f"{BOOT_ID.read_text(encoding='ascii').strip()}/{lock.st_dev}/{lock.st_ino}"
+    except OSError:
+        return ""

@@ -1,0 +1,274 @@
+"""Whether this process may be its node: it goes on where it was, takes over at a new address, or stops for good.
+
+    a start at a new address  ->  nobody answers at the old one  ->  the witnesses accept a new claim
+    ->  their accounts give the floors  ->  the replicas start
+
+`cluster.claims` has the rules, and docs/design/identity.md the reasons.
+Invariant: a process that does not hold its id starts no replica, and has no connection as a member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from math import inf
+from random import Random
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.cluster.claims import (
+    LOT_BITS,
+    Inquiry,
+    Record,
+    Testimony,
+    awaited,
+    claim_above,
+    floors_of,
+    lost_commits,
+    objection,
+    runs_elsewhere,
+)
+from shardforge.errors import DatabaseError, StorageError
+from shardforge.ids import NodeId, ShardId
+from shardforge.node.agent import NodeAgent
+from shardforge.node.membership.record import SupersededError
+from shardforge.node.membership.witness import INQUIRE, Addressed, Witness, accounts_of, is_rival, who_answers
+from shardforge.ports import Clock
+from shardforge.rpc.calls import pack, unpack
+from shardforge.shard.host import Host
+from shardforge.shard.repair.floors import renew_promise
+
+SILENCE_SECONDS: Final = 4.0
+"""Nobody may have answered at the old address for so long. The original's lease on the roster is shorter."""
+PAUSE_SECONDS: Final = 0.25
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class Claimant:
+    """One process's claim to its node's id. Its methods raise SupersededError."""
+
+    def __init__(
+        self,
+        host: Host,
+        peering: NodeAgent,
+        network: Addressed,
+        clock: Clock,
+        record: Record,
+        write: Callable[[Record], Awaitable[None]],
+        files: str,
+        seeds: Collection[str],
+    ) -> None:
+        """`write` makes a record durable. `files`: see `Record`. `seeds` are further addresses of members."""
+        self._node = host.node
+        self._host = host
+        self._peering = peering
+        self._network = network
+        self._clock = clock
+        self._record = self._written = record
+        self._write = write
+        self._writing = asyncio.Lock()
+        self._files = files
+        self._same_files = bool(files) and files == record.files
+        self._seeds = seeds
+        self._home = record.address or dict(peering.book.nodes).get(host.node, "")
+        self._is_at_home = False
+        """Whether this very process answers at the node's last address, which is then only another name of its own."""
+        self._silent_since = inf
+        self._places: set[str] = set()
+        """The addresses that witnesses have named."""
+        self._told: set[NodeId] = set()
+        self._claims = claims = network.claims
+        claims.own, claims.known = record.claim, dict(record.known)
+        host.floors, host.detours.admit = record.floors, claims.admit
+        self._witness = Witness(host, peering, network, self._keep)
+
+    # ---- the start -------------------------------------------------------------------------------
+
+    def resume(self) -> bool:
+        """Hold the id, if that needs no question; whether it does."""
+        stays = self._record.settled and self._same_files and self._home == self._peering.address()
+        if self._claims.holds or stays or len(self._peering.book.nodes) <= 1:
+            self._hold()
+        return self._claims.holds
+
+    async def begin(self) -> bool:
+        """Look whether another process is this node. Return whether this one holds the id, or has to `take_over`."""
+        meta = self._host.find_meta()
+        if not self._claims.holds and meta is not None and meta.alone and self._home == self._peering.address():
+            await self.check(seeds=False)  # the only voter would serve at once, and nobody could refuse it
+        if self.resume() or not self._record.settled:
+            return self._claims.holds
+        if self._home == self._peering.address() or not self._peering.gate.allows(INQUIRE.since):
+            await self._look_at_home()
+        else:
+            testimonies = await self._look_round()
+            if not (self._is_at_home or (self._same_files and self._awaited(testimonies))):
+                return False
+            self._use_addresses(testimonies)  # files that are no copy need not wait for a witness that is down
+        self._hold()
+        return True
+
+    async def take_over(self) -> None:
+        """Return when this process holds the id. That may take for ever."""
+        claims = [self._claims.own, *(one.claim for one in (await self._await_silence()).values())]
+        self._claims.own = claim_above(claims, Random(self._claims.run).getrandbits(LOT_BITS))
+        await self._insist(replace(self._record, claim=self._claims.own, settled=False))
+        testimonies: dict[str, Testimony] = {}
+        while True:
+            testimonies |= await self._inquire(self._everywhere() - testimonies.keys(), moves=True, takes_over=True)
+            await self._stop_if(objection(self._node, self._claims.own, testimonies.values()))
+            if not self._waits_for(self._awaited(testimonies)):
+                break
+            await self._clock.sleep(PAUSE_SECONDS)
+        floors = floors_of(self._node, accounts_of(self._host, self._node), testimonies.values(), self._has_entry)
+        await self._insist(
+            replace(self._record, address=self._peering.address(), files=self._files, settled=True, floors=floors)
+        )
+        self._host.floors = floors
+        for replica in self._host.replicas:
+            renew_promise(replica.raft, self._clock.monotonic_ns() // 1000)
+        self._use_addresses(testimonies)
+        self._hold()
+        log.info("node %d has moved from %s to %s", self._node, self._home, self._peering.address())
+
+    async def _await_silence(self) -> dict[str, Testimony]:
+        """The last testimonies, once all witnesses have found nobody at the old address for long enough."""
+        while True:
+            testimonies = await self._look_round()
+            is_over = self._same_files or self._now() - self._silent_since >= SILENCE_SECONDS
+            if not self._waits_for(self._awaited(testimonies)) and is_over:
+                return testimonies
+            await self._clock.sleep(PAUSE_SECONDS)
+
+    async def _look_at_home(self) -> None:
+        """Ask who answers at the node's last address."""
+        there, claims = await who_answers(self._network, self._home, self._node), self._claims
+        await self._stop_if(runs_elsewhere(self._node, self._home) if is_rival(there, claims.run, claims.own) else "")
+        self._is_at_home = there is not None and there.run == claims.run
+
+    async def _look_round(self) -> dict[str, Testimony]:
+        """Ask the old address and all witnesses, without making a claim."""
+        self._silent_since = min(self._silent_since, self._now())
+        asking = asyncio.create_task(self._inquire(self._everywhere(), moves=True))
+        try:
+            await self._look_at_home()
+            testimonies = await asking
+        finally:
+            asking.cancel()
+        if self._awaited(testimonies):  # one of them may be hearing the original
+            self._silent_since = inf
+        own = accounts_of(self._host, self._node)
+        why = objection(self._node, self._claims.own, testimonies.values(), self._peering.address())
+        await self._stop_if(why or lost_commits(self._node, own, testimonies.values()))
+        return testimonies
+
+    def _everywhere(self) -> set[str]:
+        members = {address for node, address in self._peering.book.nodes if node != self._node}
+        return members | self._places | {*self._seeds, *self._witness.askers.values()}
+
+    def _awaited(self, testimonies: dict[str, Testimony]) -> set[NodeId]:
+        book, own = self._peering.book, accounts_of(self._host, self._node)
+        return awaited(self._node, own, testimonies.values(), dict(book.nodes), votes=self._node not in book.observers)
+
+    def _waits_for(self, nodes: set[NodeId]) -> bool:
+        if nodes and nodes != self._told:
+            self._told = nodes
+            log.warning(
+                "node %d was at %s, and waits with its move until these nodes answer: %s. Start them, name their new"
+                " addresses in --join, or decommission them",
+                self._node,
+                self._home,
+                ", ".join(map(str, sorted(nodes))),
+            )
+        return bool(nodes)
+
+    def _has_entry(self, shard: ShardId, term: int, index: int) -> bool:
+        replica = self._host.find(shard)
+        return replica is not None and (index <= replica.commit_index or replica.raft.log.matches(index, term))
+
+    def _use_addresses(self, testimonies: dict[str, Testimony]) -> None:
+        """Witnesses that do not hold their ids tell their addresses when they take over."""
+        members = dict(self._peering.book.nodes)
+        for address, one in testimonies.items():
+            if one.holds and one.witness in members:
+                self._peering.network.set_address(one.witness, address)
+
+    def _hold(self) -> None:
+        self._claims.holds, self._host.detours.claim = True, self._claims.own
+
+    def _now(self) -> float:
+        return self._clock.monotonic_ns() / 1e9
+
+    # ---- while it runs ---------------------------------------------------------------------------
+
+    async def check(self, *, seeds: bool) -> None:
+        """Ask the members without a connection to this process, and perhaps the seeds, whether it is superseded."""
+        network, nodes = self._peering.network, self._peering.book.nodes
+        addresses = {address for node, address in nodes if node != self._node and not network.is_clear(node)}
+        if addresses and self._peering.gate.allows(INQUIRE.since):
+            testimonies = await self._inquire(addresses.union(self._seeds) if seeds else addresses)
+            await self._stop_if(objection(self._node, self._claims.own, testimonies.values()))
+
+    async def note_place(self) -> None:
+        """Write down where this node is, for its next start. A lone node has nobody to be confused by a copy."""
+        if len(self._peering.book.nodes) > 1:
+            self._record = replace(self._record, address=self._peering.address(), files=self._files)
+            try:
+                await self._keep()
+            except StorageError as error:  # the next start only has more to ask
+                log.debug("the node's address is not written down: %s", error)
+
+    async def _inquire(
+        self, addresses: Collection[str], *, moves: bool = False, takes_over: bool = False
+    ) -> dict[str, Testimony]:
+        """The testimonies of those that answer, by their addresses."""
+        claims, cluster = self._claims, self._network.cluster_id
+        body = pack(Inquiry(cluster, self._node, claims.run, self._peering.address(), claims.own, moves, takes_over))
+        found: dict[str, Testimony] = {}
+
+        async def ask(address: str) -> None:
+            try:
+                found[address] = unpack(
+                    await self._network.ask(address, INQUIRE.name, body, INQUIRE.seconds), Testimony
+                )
+            except DatabaseError as error:
+                log.debug("there is no witness at %s: %s", address, error)
+
+        await asyncio.gather(*(ask(address) for address in sorted(addresses) if address))
+        self._places.update(address for one in found.values() for address in one.addresses)
+        return found
+
+    async def _stop_if(self, why: str) -> None:
+        if not why:
+            return
+        self._claims.holds, self._record = False, replace(self._record, superseded=why)
+        try:
+            await self._keep()
+        except StorageError as error:  # the next start meets the same objection, as long as it holds
+            log.warning("the data directory could not be marked as superseded: %s", error)
+        ending = SupersededError(why)
+        log.error("%s. %s", ending.message, ending.hint)
+        raise ending
+
+    # ---- the disk --------------------------------------------------------------------------------
+
+    async def _keep(self) -> None:
+        """Make the record durable, with the claims that are known now. Raises StorageError."""
+        async with self._writing:
+            record = replace(self._record, known=dict(self._claims.known))
+            if record != self._written:
+                await self._write(record)
+                self._written = record
+
+    async def _insist(self, record: Record) -> None:
+        """Return when a record is durable."""
+        self._record = record
+        while True:
+            try:
+                return await self._keep()
+            except StorageError as error:
+                log.warning("node %d cannot move before its disk takes writes: %s", self._node, error)
+            await self._clock.sleep(SILENCE_SECONDS)

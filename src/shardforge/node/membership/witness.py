@@ -1,0 +1,106 @@
+"""A node's answers to a process that asks about its own id, or takes it over (`cluster.claims`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, Protocol
+
+from shardforge.cluster.claims import Account, Claims, Inquiry, Testimony
+from shardforge.cluster.founding import Presence
+from shardforge.errors import DatabaseError, NetworkError
+from shardforge.ids import NodeId
+from shardforge.node.agent import NodeAgent
+from shardforge.node.membership.discovery import WHO
+from shardforge.rpc.calls import Method, pack, unpack
+from shardforge.shard.host import Host
+from shardforge.versions import ClusterVersion
+
+INQUIRE: Final = Method("inquire", Inquiry, Testimony, WHO.seconds + 2, since=ClusterVersion.V0_5)
+"""It is called by address, because neither side need hold its id."""
+
+
+class Addressed(Protocol):
+    """The part of a node's network that knows addresses and claims."""
+
+    cluster_id: str
+    claims: Claims
+
+    async def ask(self, address: str, method: str, body: bytes, timeout: float) -> bytes:
+        """Call whichever process is at an address. Raises DatabaseError."""
+        ...
+
+    def serve_by_address(self, method: str, handler: Callable[[bytes], Awaitable[bytes]]) -> None:
+        """Answer such calls of processes that have the cluster's key."""
+        ...
+
+
+async def who_answers(network: Addressed, address: str, node: NodeId) -> Presence | None:
+    """The process that answers as this node at an address, if there is one."""
+    if not address:
+        return None
+    try:
+        there = unpack(await network.ask(address, WHO.name, b"", WHO.seconds), Presence)
+    except DatabaseError:
+        return None
+    return there if (there.cluster_id, there.node) == (network.cluster_id, node) else None
+
+
+def is_rival(there: Presence | None, run: str, claim: int) -> bool:
+    """Whether another process is there, and is not superseded by this claim."""
+    return there is not None and there.run != run and there.claim >= claim
+
+
+def accounts_of(host: Host, about: NodeId) -> list[Account]:
+    """How far each replica of a host has come, and what its leaders count on from a node."""
+    accounts = []
+    for replica in host.replicas:
+        raft, floor = replica.raft, host.floors.get(replica.id)
+        match = replica.followers().get(about, 0) if replica.is_leader else 0
+        term, last = max(raft.term, floor.term if floor else 0), (raft.log.last_term, raft.log.last_index)
+        counted = raft.log.term(match) or 0, match
+        accounts.append(Account(replica.id, replica.members, replica.applied, term, last, counted))
+    return accounts
+
+
+class Witness:
+    """Answers from the moment when the replicas are open, also while this process takes over its own id."""
+
+    def __init__(self, host: Host, peering: NodeAgent, network: Addressed, keep: Callable[[], Awaitable[None]]) -> None:
+        """`keep` makes the known claims durable."""
+        self.askers: dict[NodeId, str] = {}
+        """The address from which each node has last asked. Nodes that have all moved find each other by these."""
+        self._host = host
+        self._peering = peering
+        self._network = network
+        self._keep = keep
+        self._taken_to: dict[NodeId, str] = {}
+        """The addresses of claims, which the address book may not have yet."""
+        network.serve_by_address(INQUIRE.name, self._on_inquiry)
+
+    async def _on_inquiry(self, body: bytes) -> bytes:
+        inquiry, claims, own = unpack(body, Inquiry), self._network.claims, self._host.node
+        node = inquiry.node
+        if inquiry.cluster_id != self._network.cluster_id or node == own:
+            raise NetworkError(f"node {own} is no witness for that process", "08P01")
+        self.askers[node], rival = inquiry.address, ""
+        if not inquiry.takes_over:
+            rival = await self._rival_of(inquiry)
+        elif claims.admit(node, inquiry.claim):
+            self._taken_to[node] = inquiry.address
+            if node in dict(self._peering.book.nodes):  # else it has left, and learns that when it announces itself
+                self._peering.network.set_address(node, inquiry.address)
+            await self._keep()
+        book = dict(self._peering.book.nodes)
+        addresses = sorted({at for other, at in (*book.items(), *self.askers.items()) if other != node})
+        claim, address = claims.known.get(node, 0), self._taken_to.get(node) or book.get(node, "")
+        # Only now has the former process been heard for the last time.
+        accounts = accounts_of(self._host, node) if inquiry.moves else []
+        return pack(Testimony(own, claims.holds, claim, address, rival, list(book), addresses, accounts))
+
+    async def _rival_of(self, inquiry: Inquiry) -> str:
+        node = inquiry.node
+        places = sorted({dict(self._peering.book.nodes).get(node, ""), self._taken_to.get(node, "")})
+        found = await asyncio.gather(*(who_answers(self._network, address, node) for address in places))
+        rivals = (at for at, there in zip(places, found, strict=True) if is_rival(there, inquiry.run, inquiry.claim))
+        return next(rivals, "")

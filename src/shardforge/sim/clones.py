@@ -1,0 +1,115 @@
+"""The fault `clone`: a copy of a node's disk is started at another address (docs/design/identity.md).
+
+The original goes on for a moment after the copy was made, so the copy lacks votes and entries. Then the original runs,
+is down and comes back, or is cut off. The clients' histories judge safety. This module demands progress: one of the two
+stops for good, and the other one serves with all its replicas. That one is the node for the rest of the run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from shardforge.node.membership.takeover import SILENCE_SECONDS
+from shardforge.shard.repair.floors import has_reached
+from shardforge.sim.cluster import SimNode
+from shardforge.sim.world import World
+from shardforge.versions import NEWEST
+
+AWAY_SECONDS_MAX: Final = 6 * SILENCE_SECONDS
+"""The original is away for up to so long, unless its copy serves or stops before."""
+PROGRESS_SECONDS: Final = 30.0
+"""Other faults go on meanwhile, and a takeover needs some seconds in which all voters answer."""
+TICK_SECONDS: Final = 0.1
+
+
+class Clones:
+    """The copies of one simulation, one at a time."""
+
+    def __init__(self, world: World, nodes: Sequence[SimNode], mistakes: list[str]) -> None:
+        self.under_way = False
+        self.refused = 0
+        """Copies that have stopped for good."""
+        self.takeovers = 0
+        """Originals that have."""
+        self._world = world
+        self._nodes = nodes
+        self._mistakes = mistakes
+        self._made = 0
+
+    async def clone(self, node: SimNode, seconds: float) -> None:
+        """Copy a node's disk, and start the copy after some seconds. Requires: no replica is damaged."""
+        if self.under_way or node.version.version < NEWEST:  # the previous release believes every copy
+            return
+        self.under_way, self._made = True, self._made + 1
+        twin = node.copy_to(f"copy{self._made}")
+        try:
+            await asyncio.sleep(seconds)
+            await self._world.random.choice((self._beside, self._in_its_absence, self._behind_a_cut))(node, twin)
+            await self._judge(node, twin)
+        except TimeoutError as error:
+            self._mistakes.append(f"node {node.id} and its copy: {error}")
+        finally:
+            await node.forget_copy()
+            self.under_way = False
+
+    async def _beside(self, _node: SimNode, twin: SimNode) -> None:
+        twin.start()
+
+    async def _in_its_absence(self, node: SimNode, twin: SimNode) -> None:
+        if node.running:
+            await node.crash()
+        await self._let_try(twin)
+
+    async def _behind_a_cut(self, node: SimNode, twin: SimNode) -> None:
+        """The two do not reach each other. Half of the time some nodes stay on the original's side."""
+        world = self._world
+        share = world.random.choice((0.0, 0.5))
+        near = {one.address for one in self._nodes if one is node or world.random.random() < share}
+        far = {twin.address, *(one.address for one in self._nodes)} - near
+        world.apart = {frozenset((one, other)) for one in near for other in far}
+        await self._let_try(twin)
+        world.apart = set()
+
+    async def _let_try(self, twin: SimNode) -> None:
+        twin.start()
+        await _comes_true(lambda: twin.serves or not twin.running, self._world.random.uniform(0, AWAY_SECONDS_MAX))
+
+    async def _judge(self, node: SimNode, twin: SimNode) -> None:
+        def one_has_stopped() -> bool:
+            for one in (node, twin):  # as a supervisor would
+                if not one.running:
+                    one.start()
+            return not (node.running and twin.running)
+
+        await _demand(one_has_stopped, "both go on")
+        if twin.running:
+            self.takeovers += 1
+            await _demand(lambda: twin.serves and _has_caught_up(twin), "the copy has taken over, but does not serve")
+            await twin.crash()
+            node.take_disk_of(twin, twin.address)
+            node.start()
+        elif node.running:
+            self.refused += 1
+        else:
+            raise TimeoutError("both have stopped")
+
+
+def _has_caught_up(node: SimNode) -> bool:
+    assert node.host is not None, "running"
+    floors = node.host.floors
+    return all(has_reached(one.raft, floors[one.id]) for one in node.host.replicas if one.id in floors)
+
+
+async def _demand(holds: Callable[[], bool], otherwise: str) -> None:
+    if not await _comes_true(holds, PROGRESS_SECONDS):
+        raise TimeoutError(otherwise)
+
+
+async def _comes_true(holds: Callable[[], bool], seconds: float) -> bool:
+    for _ in range(round(seconds / TICK_SECONDS)):
+        if holds():
+            return True
+        await asyncio.sleep(TICK_SECONDS)
+    return False
