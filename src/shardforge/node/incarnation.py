@@ -37,6 +37,7 @@ from shardforge.sql.session.background_analysis import summarize
 from shardforge.sql.session.cluster.sharing import share
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.library_checks import LibraryChecks
 from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process_ids import ProcessIds
 from shardforge.sql.session.session import Session
@@ -145,6 +146,7 @@ class Incarnation:
                 "unreadable": tell_unreadable(host, instance, clock),
             },
         )
+        await undone_by(LibraryChecks(instance).begin(), incarnation.end)
         await undone_by(incarnation._prepare_logins(), incarnation.end)
         return incarnation
 

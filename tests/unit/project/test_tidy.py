@@ -144,9 +144,9 @@ NOT_RENUMBERED = {
     "Cast": "context method",
     "Column": "id name typmod not_null identity dropped hidden missing virtual not_null_constraint",
     "NotNull": "name validated no_inherit local",
-    "IndexColumn": "column_id descending nulls_first operator_class sort_keys order",
+    "IndexColumn": "column_id descending nulls_first operator_class sort_keys order digest",
     "Index": "name columns unique primary state constraint include method options comment deferrable exclusion"
-    " initially_deferred declared_primary nulls_not_distinct clustered replica_identity",
+    " initially_deferred declared_primary nulls_not_distinct clustered replica_identity computed_by",
     "ForeignKey": "name columns target_columns on_delete on_update match_full deferrable initially_deferred validated"
     " enforced delete_columns",
     "Check": "name validated no_inherit enforced",

@@ -70,8 +70,8 @@ class KeyPart(NamedTuple):
 def parts_of(table: Table, index: Index) -> list[KeyPart]:
     """The columns of an index without expressions."""
     return [
-        KeyPart(one.column_id, column_of(table, one.column_id).type_oid, one.descending, one.nulls_first, one.order)
-        for one in index.columns
+        KeyPart(p.column_id, column_of(table, p.column_id).type_oid, p.descending, p.nulls_first, p.recorded_order)
+        for p in index.columns
     ]
 
 

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from shardforge.ids import TableId
+from shardforge.sql.types.collation.orders import is_available, is_current, with_digest
 
 
 class IndexColumn(msgspec.Struct, frozen=True):
@@ -22,9 +23,21 @@ class IndexColumn(msgspec.Struct, frozen=True):
     collation: str = ""
     """The collation, when it differs from the column's."""
     sort_keys: str = ""
-    """The recorded order of a nondeterministic collation, whose keys stand for the texts; else ""."""
+    """The order of a nondeterministic collation, whose keys stand for the texts, with its version; else ""."""
     order: str = ""
-    """The recorded order of a deterministic collation (`types.collation.orders`); "" for byte order."""
+    """The order of a deterministic collation (`types.collation.orders`), with its version; "" for byte order."""
+    digest: str = ""
+    """The digest of the library ICU that has made the keys of either. Releases up to 0.4.0 store none."""
+
+    @property
+    def recorded_sort_keys(self) -> str:
+        """The name under which the keys of `sort_keys` are made."""
+        return self.sort_keys and with_digest(self.sort_keys, self.digest)
+
+    @property
+    def recorded_order(self) -> str:
+        """The name under which the keys of `order` are made."""
+        return self.order and with_digest(self.order, self.digest)
 
 
 TERM_TYPES: Final = frozenset({1007, 3614, 14300, 14600})
@@ -75,6 +88,26 @@ class Index(msgspec.Struct, frozen=True):
     replica_identity: bool = False
     clustered: bool = False
     """Named by CLUSTER: dumps say so. Rows stay where their primary key puts them."""
+    computed_by: tuple[str, ...] | None = None
+    """The recorded orders of ICU that its expressions and its predicate have used; None: there are none, or a release
+    up to 0.4.0 has stored it (`sharing.libraries`)."""
+
+    @property
+    def recorded_orders(self) -> tuple[str, ...]:
+        """The orders in which its columns have keys."""
+        return tuple(
+            [one.recorded_order or one.recorded_sort_keys for one in self.columns if one.order or one.sort_keys]
+        )
+
+    @property
+    def is_computable(self) -> bool:
+        """Whether its expressions and its predicate give at this node what they gave when the entries were made."""
+        return not self.computed_by or all(map(is_current, self.computed_by))
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether this node has the libraries to find and to make its entries."""
+        return self.is_computable and all(map(is_available, self.recorded_orders))
 
     @property
     def inverted(self) -> bool:

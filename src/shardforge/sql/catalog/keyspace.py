@@ -141,7 +141,7 @@ class IndexSpace:
         self._keyed: Callable[[Values], Values] | None = None
         """Replaces the texts among the first values of those columns by their sort keys, where any has an order."""
         if any(part.order for part in parts):
-            self._keyed = keys_in([part.order for part in parts], [_value_type(table, part) for part in parts])
+            self._keyed = keys_in([part.recorded_order for part in parts], [_value_type(table, part) for part in parts])
         ids = [] if index.inverted else [part.column_id for part in index.columns]
         shard_key = table.sharding.shard_key if table.sharding.kind == "colocated" else ()
         self.shard_key: tuple[int, ...] = shard_key if index.primary or set(shard_key) <= set(ids) else ()
@@ -170,7 +170,7 @@ class IndexSpace:
         if keyed is None or not (with_primary or any(part.order for part in own)):
             return encode
         if len(own) == 1 and not with_primary:  # a read by one text is the commonest
-            key = value_key(own[0].order, _value_type(self.table, own[0]))
+            key = value_key(own[0].recorded_order, _value_type(self.table, own[0]))
             return lambda values, shard: encode((None if values[0] is None else key(values[0]),), shard)
         return lambda values, shard: encode(keyed(values), shard)
 

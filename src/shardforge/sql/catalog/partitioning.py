@@ -17,6 +17,7 @@ import msgspec
 from shardforge.encoding.keys import KeyEncoder, key_encoder
 from shardforge.ids import TableId
 from shardforge.sql.functions.hashing import partition_hash
+from shardforge.sql.types.collation.orders import with_digest
 from shardforge.sql.types.collation.values import key_type, keys_in
 
 LIST, RANGE, HASH = "l", "r", "h"
@@ -37,7 +38,14 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     collation: str = ""
     """The collation, when it differs from the column's."""
     order: str = ""
-    """The recorded order of texts in the bounds of ranges; "" for byte order."""
+    """The order of texts in the bounds of ranges, with its version; "" for byte order."""
+    digest: str = ""
+    """As `IndexColumn.digest`."""
+
+    @property
+    def recorded_order(self) -> str:
+        """The name under which the keys of `order` are made."""
+        return self.order and with_digest(self.order, self.digest)
 
 
 class Partitioning(msgspec.Struct, frozen=True):
@@ -68,7 +76,7 @@ def bound_encoder(columns: Sequence[PartitionColumn]) -> KeyEncoder:
     encode = key_encoder([(key_type(one.type_oid) if one.order else one.type_oid, False, False) for one in columns])
     if not any(one.order for one in columns):
         return encode
-    keyed = keys_in([one.order for one in columns], [one.type_oid for one in columns])
+    keyed = keys_in([one.recorded_order for one in columns], [one.type_oid for one in columns])
     return lambda values: encode(keyed(values))
 
 
@@ -84,7 +92,7 @@ class PartitionMap:
         """`partitions`: (anything that names the partition, its bound)."""
         self._strategy = partitioning.strategy
         self._types = [column.type_oid for column in partitioning.columns]
-        self.orders = [column.order for column in partitioning.columns]
+        self.orders = [column.recorded_order for column in partitioning.columns]
         self._encode = bound_encoder(partitioning.columns) if self._strategy != HASH else None
         self.default: int | None = None
         self._listed: dict[bytes, int] = {}

@@ -485,7 +485,7 @@ class TableLocks:
 
     def held(self) -> Iterator[tuple[object, int, TableLockMode, bool]]:
         """(owner's name, table, mode, granted) of every lock and waiter but notes. Others may run between two."""
-        for table, state in [one for one in self._tables.items() if one[0] != CATALOG]:
+        for table, state in [one for one in self._tables.items() if one[0] > CATALOG]:
             found = [(owner, mode, True) for owner, modes in state.holders.items() for mode in modes_of(modes)]
             found += [(waiter.owner, waiter.mode, False) for waiter in state.queue]
             yield from [(owner.name, table, mode, granted) for owner, mode, granted in found if not owner.noted]

@@ -15,6 +15,7 @@ from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.statistics.columns import column_statistics, tokens_of
 from shardforge.sql.statistics.distinct import END, Series, distinct_values
 from shardforge.sql.statistics.sampling import Sample
+from shardforge.sql.types.collation.orders import unrecorded
 
 TARGET: Final = 100
 """The most common values of a column, and parts of its histogram."""
@@ -85,7 +86,7 @@ class Analysis:
             evaluate = functions[part.expression]
             values = [evaluate(row) if held is None or held[at] else None for at, row in enumerate(each(self._rows))]
             columns.append(tokens_of(part.type_oid, values))
-            expressions[place] = self._summary(part.type_oid, values, columns[-1], held, part.order)
+            expressions[place] = self._summary(part.type_oid, values, columns[-1], held, unrecorded(part.order))
         share = 1.0 if held is None else self._share(held)
         entries, distinct = float(round(share * self._sample.rows)), [0.0]
         for count in range(1, len(columns) + 1):

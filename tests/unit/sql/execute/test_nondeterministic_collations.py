@@ -6,10 +6,9 @@ import pytest
 
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from shardforge.sql.types.collation import icu, orders
 from tests.asynchronous import given_by
 from tests.beside_writers import play as play_with
-from tests.inprocess import failure, run, session_of
+from tests.inprocess import failure, run
 
 SCHEMA = (
     "create collation ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
@@ -32,23 +31,6 @@ async def test_equal_texts_are_found_by_the_index(node: Node, session: Session) 
     ordered = 'select email from t order by email collate "C" limit 2'
     assert "t_email_key" not in str(await run(session, f"explain {ordered}")), "it is in another order"
     assert await run(session, ordered) == [("User1000@example.com",), ("User1001@example.com",)]
-
-
-@given_by(play)
-async def test_an_index_by_other_rules_is_not_used_until_it_is_made_anew(node: Node, session: Session) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(icu, "rules_version", lambda library, locale: "999.1")
-        orders._rules.cache_clear()
-        other = session_of(node)
-        await run(other, "create table new_catalog ()")
-        assert await run(other, FOUND) == [(7,)], "the table is read"
-        error = await failure(other, "insert into t values (0, 'USER7@example.com')")
-        assert error.sqlstate == "0A000"
-        assert "REINDEX" in error.hint
-        await run(other, "reindex table t")
-        assert (await failure(other, "insert into t values (0, 'USER7@example.com')")).sqlstate == "23505"
-        assert "t_email_key" in str(await run(other, f"explain {FOUND}"))
-    orders._rules.cache_clear()
 
 
 @pytest.mark.parametrize(

@@ -13,12 +13,14 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.bind.walk import EXPRESSIONS, branches
+from shardforge.sql.bind.walk import EXPRESSIONS, branches, references
 from shardforge.sql.catalog.collations import collatable, former_order_of, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import fields_of
 from shardforge.sql.catalog.object_names import collation_label
 from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.sharing.libraries import older_orders
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.orders import unrecorded
 from shardforge.sql.types.collation.values import innermost, key_type
 from shardforge.sql.types.registry import format_type, is_row_type
 
@@ -62,8 +64,13 @@ class Derivation:
         self._known = {column: _implicit(name) for column, name in shared.collations.items()}
         self._sources: dict[ColumnId, tuple[Expression | ColumnId, ...]] = {}
         """The sources of the values of each subquery column."""
+        self._older: dict[tuple[ColumnId, str], str] = {}
+        """The recorded order for a column and a nondeterministic order, where its index has an older library."""
         merged: set[int] = set()
         for node in nodes:
+            if type(node) is tree.Scan:
+                for attnum, order in older_orders(node.table):
+                    self._older.update({(one, unrecorded(order)): order for one, own in node.columns if own == attnum})
             if type(node) is tree.Merge:
                 merged.add(node.merged.name)
             elif type(node) is tree.CteScan and node.name in merged:
@@ -78,12 +85,29 @@ class Derivation:
     def order(self, values: Iterable[Expression]) -> str:
         """The order in which values are compared; "" if their type's own will do. Raises: 42P21, 42P22."""
         texts = [value for value in values if key_type(value.type)]
-        return self._order(_merged(map(self._of, texts))) if texts else ""
+        return self._as_indexed(self._order(_merged(map(self._of, texts))), texts) if texts else ""
 
     def nondeterministic(self, values: Iterable[Expression]) -> str | None:
         """Their order, if texts may be equal in it whose characters differ. Raises: 42P21, 42P22."""
-        found = _merged(map(self._of, values))
-        return self._order(found) if any(map(is_nondeterministic, found.names)) else None
+        texts = list(values)
+        found = _merged(map(self._of, texts))
+        return self._as_indexed(self._order(found), texts) if any(map(is_nondeterministic, found.names)) else None
+
+    def _as_indexed(self, order: str, texts: list[Expression]) -> str:
+        """The order by the library of an older index, if the texts come from its column."""
+        if not self._older:
+            return order
+        waiting = sorted(references(texts))
+        seen: set[ColumnId] = set()
+        while waiting:
+            column = waiting.pop()
+            if (column, order) in self._older:
+                return self._older[column, order]
+            if column not in seen:
+                seen.add(column)
+                for source in self._sources.get(column, ()):
+                    waiting += [source] if isinstance(source, int) else sorted(references(source))
+        return order
 
     def field_orders(self, rows: Iterable[Expression]) -> tuple[str, ...]:
         """The order of each field of rows that are compared; none if their fields are not known."""

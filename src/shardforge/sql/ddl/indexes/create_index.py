@@ -28,7 +28,7 @@ from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.ddl.tables.storage_options import check_class_options, kept, read_options
-from shardforge.sql.ddl.tables.text_orders import with_order, with_text_order
+from shardforge.sql.ddl.tables.text_orders import renewed, with_order, with_text_order
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
@@ -108,7 +108,9 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     check_unique(table, index)
     if method in _IN_ORDER:
         check_kept(index)
-    return with_text_order(ddl, table, build.with_index(table, index)), index
+    table = with_text_order(ddl, table, build.with_index(table, index))
+    index = renewed(ddl, table, index)
+    return build.replace_index(table, index), index
 
 
 def _is_nondeterministic_expression(table: Table, part: IndexColumn) -> bool:

@@ -27,6 +27,7 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import ExclusionDefinition
 from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
+from shardforge.sql.ddl.tables.text_orders import renewed
 from shardforge.sql.execute.constraints.exclusions import Comparison, conflict_detail
 from shardforge.sql.pgdata import OperatorRow
 from shardforge.sql.stored.chosen_names import index_names
@@ -76,7 +77,7 @@ async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) ->
     if method in ("gist", "spgist"):
         check_kept(index)
     check_unique(table, index)
-    return build.with_index(table, index)
+    return build.with_index(table, renewed(ddl, table, index))
 
 
 def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int:

@@ -1,8 +1,8 @@
 """REINDEX: the entries of an index are written anew under another number, and the old ones are removed.
 
-Every write keeps a table's indexes up. So this is for an index that CREATE INDEX CONCURRENTLY left not valid, or one
-that is suspected to be wrong. The rows themselves are the primary key's index; they are written anew only
-if the key's texts are not yet in the order of their collation.
+Every write keeps a table's indexes up. So this is for an index that CREATE INDEX CONCURRENTLY left not valid, one that
+is suspected to be wrong, or one whose keys another library ICU has made. The rows themselves are the primary key's
+index; they are written anew only if the key's texts get other keys. So are the bounds of partitions.
 With CONCURRENTLY a twin is built beside the old index. The two then exchange their entries, and the twin is dropped.
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ExecReindex).
 """
@@ -25,6 +25,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import build_index, entries_of
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.indexes.bounds import has_older_bounds, renew_bounds
 from shardforge.sql.ddl.indexes.concurrently import IndexId, locked
 from shardforge.sql.ddl.names import find, is_on, missing, schema_of
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
@@ -126,6 +127,8 @@ def _owned_tables(ddl: Ddl, node: Node) -> Iterator[Table]:
 
 def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iterator[IndexId]:
     for table in tables:
+        if not concurrently and has_older_bounds(table):  # they place its rows, so its primary index stands for them
+            yield IndexId(table.id, table.indexes[0].id)
         for index in table.indexes if table.partitioning is None else ():
             if concurrently and index.state != "public":  # else each failed attempt would double its leftovers
                 name = f"{schema_of(ddl, table).name}.{index.name}"
@@ -158,7 +161,9 @@ async def reindex(ddl: Ddl, node: Node) -> str:
 
 def _is_rebuilt(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> bool:
     """A primary key is written anew only to get another order, and only under the lock."""
-    return not index.primary or (not concurrently and renewed(ddl, table, index) != index.columns)
+    if not index.primary:
+        return True
+    return not concurrently and renewed(ddl, table, index).recorded_orders != index.recorded_orders
 
 
 async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
@@ -169,11 +174,14 @@ async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
     table, old = found
     await refuse_in_use(ddl, table, "REINDEX TABLE")
     with ddl.permitted():  # the owner of the database or schema may do it too
+        if table.partitioning is not None:
+            await renew_bounds(ddl, table)
+            return
         if old.primary:
-            indexes = tuple(replace(index, columns=renewed(ddl, table, index)) for index in table.indexes)
+            indexes = tuple(renewed(ddl, table, index) for index in table.indexes)
             await rewrite_columns(ddl, table, replace(table, indexes=indexes), {})
         else:
-            new = replace(old, number=TableId(await ddl.new_oid()), state="public", columns=renewed(ddl, table, old))
+            new = replace(renewed(ddl, table, old), number=TableId(await ddl.new_oid()), state="public")
             entries = entries_of(table, old)
             await ddl.mark_dropped(entries.table, entries.indexes)
             await build_index(ddl, replace_index(table, new), new)
@@ -188,10 +196,9 @@ async def declare_twin(ddl: Ddl, one: IndexId) -> IndexId | None:
     table, old = found
     oid = TableId(await ddl.new_oid())
     twin = replace(
-        old,
+        renewed(ddl, table, old),
         id=oid,
         number=oid,
-        columns=renewed(ddl, table, old),
         name=_twin_name(ddl, table, old, "ccnew"),
         state="delete_only",
         constraint=False,
@@ -212,9 +219,10 @@ async def exchange(ddl: Ddl, one: IndexId, twin_id: IndexId, *, verbose: bool = 
     if found is None or built is None or built[1].state != "public":
         return
     (table, old), (_, twin) = found, built
-    new = replace(old, number=twin.number, state="public", columns=twin.columns)
+    new = replace(old, number=twin.number, state="public", columns=twin.columns, computed_by=twin.computed_by)
     state = "write_only" if old.state == "public" else old.state
-    left = replace(twin, number=old.number, state=state, columns=old.columns, name=_twin_name(ddl, table, old, "ccold"))
+    name = _twin_name(ddl, table, old, "ccold")
+    left = replace(twin, number=old.number, state=state, columns=old.columns, computed_by=old.computed_by, name=name)
     with ddl.permitted():
         await ddl.put(replace(replace_index(replace_index(table, new), left), version=table.version + 1))
     _tell(ddl, old, verbose=verbose)

@@ -35,7 +35,7 @@ from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
-from shardforge.sql.ddl.tables.text_orders import with_order, with_text_order
+from shardforge.sql.ddl.tables.text_orders import renewed, with_text_order
 from shardforge.sql.ddl.types import column_type
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored
 from shardforge.sql.execute.constraints.key_types import check_comparable
@@ -77,7 +77,9 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         _check_default(ddl, column.new)
     check_not_member(ddl, table, new.columns)
     written = {i: column for i, column in columns.items() if not column.kept}
-    new = with_text_order(ddl, table, _rebound(ddl, table, new, rewritten=bool(written)))
+    new = with_text_order(ddl, table, _rebound(ddl, table, new))
+    if written:  # all keys are made anew
+        new = replace(new, indexes=tuple(renewed(ddl, new, index) for index in new.indexes))
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
     keys = _foreign_keys(ddl, new, {i: column.kept for i, column in columns.items()})
     if not written:
@@ -228,8 +230,8 @@ def _check_default(ddl: Ddl, column: Column) -> None:
         ) from None
 
 
-def _rebound(ddl: Ddl, old: Table, new: Table, *, rewritten: bool) -> Table:
-    """The new table's checks and indexes, bound over the new types. `rewritten`: all keys will be made anew."""
+def _rebound(ddl: Ddl, old: Table, new: Table) -> Table:
+    """The new table's checks and indexes, bound over the new types."""
     types = {column.id: column.type_oid for column in new.columns}
 
     def text(stored: str) -> str:
@@ -260,7 +262,7 @@ def _rebound(ddl: Ddl, old: Table, new: Table, *, rewritten: bool) -> Table:
         shown = before.collation or collation_below(old, before)
         if before.collation and shown == (collation_below(new, after) or "default"):
             after = replace(after, collation="")
-        return with_order(ddl, new, after, index.method) if rewritten and index.name else after
+        return after
 
     return replace(
         new,

@@ -22,6 +22,7 @@ from shardforge.sql.ddl.tables.definition import (
     KeyDefinition,
     NotNullDefinition,
 )
+from shardforge.sql.ddl.tables.text_orders import renewed
 from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.not_nulls import not_nulls
@@ -172,4 +173,4 @@ async def _add_index(
         replica_identity=False,
         clustered=False,
     )
-    return build.with_index(table, copied)
+    return build.with_index(table, renewed(ddl, table, copied))

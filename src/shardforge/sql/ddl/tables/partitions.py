@@ -47,13 +47,12 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
 from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition, KeyDefinition
 from shardforge.sql.ddl.tables.partition_keys import check_indexes, columns_in
-from shardforge.sql.ddl.tables.text_orders import order_of_part
+from shardforge.sql.ddl.tables.text_orders import renewed
 from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.stored.chosen_names import index_names, object_names
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.collation.orders import recorded
 from shardforge.sql.types.registry import format_type, output_function
 from shardforge.sql.virtual.indexes import is_valid
 
@@ -87,10 +86,8 @@ def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")
         if part.sort_keys:
             raise unsupported("partitioning by a column with a nondeterministic collation")
-        order = recorded(order_of_part(ddl, table, part)) if strategy == RANGE else ""
-        columns.append(
-            PartitionColumn(part.column_id, part.expression, part.type_oid, part.operator_class, part.collation, order)
-        )
+        column = PartitionColumn(part.column_id, part.expression, part.type_oid, part.operator_class, part.collation)
+        columns.append(replace(column, order=part.order, digest=part.digest) if strategy == RANGE else column)
         _check_computed_from(table, columns_in(ddl, table, columns[-1]))
     return Partitioning(strategy, tuple(columns))
 
@@ -130,7 +127,7 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
         keys = tuple(dict.fromkeys(encode([value]) for value in values))
         bound = PartitionBound(parent.id, f"FOR VALUES IN ({', '.join(texts)})", keys=keys)
     else:
-        bound = await _range_bound(ddl, parent, name, node)
+        bound = await range_bound(ddl, parent, name, node)
     others = [(part.name, part.bound) for part in partitions_of(ddl.catalog, parent) if part.bound]
     clash = overlapping(partitioning, bound, others)
     if clash is not None and bound.default:
@@ -163,7 +160,8 @@ def _hash_bound(parent: Table, node: Node) -> PartitionBound:
     return PartitionBound(parent.id, text, modulus=modulus, remainder=remainder)
 
 
-async def _range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
+async def range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
+    """FROM and TO of the partition `name`, whatever the others have. Raises: 42P16, 42P17, 42804."""
     assert parent.partitioning is not None, "checked by the caller"
     for word, datums in (("FROM", node["lowerdatums"]), ("TO", node["upperdatums"])):
         if len(datums) != len(parent.partitioning.columns):
@@ -396,7 +394,7 @@ async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *,
     names = index_names(ddl.catalog, partition, columns, "excl" if index.exclusion else "idx", include)
     name = ddl.free_name(schema_of(ddl, partition), names)
     made = replace(index, id=oid, number=oid, name=name, columns=columns, include=include, parent=index.id)
-    made = replace(made, comment=None, replica_identity=False)
+    made = renewed(ddl, partition, replace(made, comment=None, replica_identity=False))
     if index.exclusion:
         made = replace(made, constraint_oid=await ddl.new_oid())
     if empty:
@@ -426,7 +424,9 @@ def same_definition(table: Table, index: Index, partition: Table, own: Index) ->
     """Whether an index of a partition has the entries that one of its table asks for, in whatever order."""
 
     def unordered(columns: tuple[IndexColumn, ...]) -> list[IndexColumn]:
-        return [replace(part, descending=False, nulls_first=False, order="") for part in columns]
+        return [
+            replace(part, descending=False, nulls_first=False, order="", sort_keys="", digest="") for part in columns
+        ]
 
     columns, include = _columns_for(table, partition, index)
     facts = ("unique", "predicate", "method", "deferrable", "nulls_not_distinct", "exclusion")

@@ -6,16 +6,18 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.sharing.libraries import expressions_of, has_unchecked_expressions
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.stored.definitions import collation_below
-from shardforge.sql.types.collation.orders import recorded
+from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
 
 
-def order_of_part(ddl: Ddl, table: Table, part: IndexColumn) -> str:
-    """The deterministic order that a column of an index or a partition key asks for."""
+def _order_of_part(ddl: Ddl, table: Table, part: IndexColumn) -> str:
+    """The deterministic order that a column of an index asks for."""
     if part.operator_class.endswith("_pattern_ops"):
         return ""
     return column_order(part.collation or collation_below(table, part), part.type_oid, ddl.catalog.database.text_order)
@@ -25,13 +27,33 @@ def with_order(ddl: Ddl, table: Table, part: IndexColumn, method: str = "btree")
     """A column of an index, with the keys that new entries have."""
     collation = part.collation or collation_below(table, part)
     is_loose = method in ("btree", "hash") and part.expression is None and is_nondeterministic(collation)
-    order = order_of_part(ddl, table, part) if method in ("btree", "brin") else ""
-    return replace(part, sort_keys=recorded(order_of(collation)) if is_loose else "", order=recorded(order))
+    if is_loose:
+        sort_keys, digest = without_digest(recorded(order_of(collation)))
+        return replace(part, sort_keys=sort_keys, order="", digest=digest)
+    order, digest = without_digest(recorded(_order_of_part(ddl, table, part) if method in ("btree", "brin") else ""))
+    return replace(part, sort_keys="", order=order, digest=digest)
 
 
-def renewed(ddl: Ddl, table: Table, index: Index) -> tuple[IndexColumn, ...]:
-    """The columns of an index that is written anew."""
-    return tuple(with_order(ddl, table, part, index.method) for part in index.columns) if index.name else index.columns
+def computing_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
+    """The recorded orders of ICU that the expressions and the predicate of an index use at this node."""
+    found: set[str] = set()
+    for text in expressions_of(index):
+        for node in walk.nodes(expressions.bind(ddl, table, text)):
+            if isinstance(node, tree.CollationKey):
+                found.update(node.fields)
+            if isinstance(node, tree.CollationKey | tree.CollatedCall | tree.MinMax):
+                found.add(node.order)
+    return tuple(sorted(map(recorded, filter(is_of_icu, found))))
+
+
+def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
+    """An index whose entries are written anew, with the orders and the library that they get."""
+    if not index.name:
+        return index
+    columns = tuple(with_order(ddl, table, part, index.method) for part in index.columns)
+    made = replace(index, columns=columns, computed_by=None)
+    orders = computing_orders(ddl, table, made)
+    return replace(made, computed_by=orders) if orders or has_unchecked_expressions(table, made) else made
 
 
 def first_text_order(ddl: Ddl, collations: Iterable[str]) -> str | None:

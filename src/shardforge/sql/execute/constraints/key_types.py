@@ -14,8 +14,9 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Column, ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import column_of
+from shardforge.sql.catalog.sharing.libraries import older_orders
 from shardforge.sql.types import oids
-from shardforge.sql.types.collation.orders import recorded
+from shardforge.sql.types.collation.orders import recorded, unrecorded
 from shardforge.sql.types.collation.values import value_key
 from shardforge.sql.types.registry import coercion, format_type, sort_key
 
@@ -82,10 +83,17 @@ def _assigned(theirs: int, column: Column) -> Convert | None:
     return length if theirs != column.type_oid or column.typmod >= 0 else None
 
 
-def _identity(column: Column) -> Convert | None:
+def _loose_order(target: Table, column: Column) -> str:
+    """The recorded order in which values of a referenced column are equal; "" if that is their type's."""
     if not is_nondeterministic(column.collation):
-        return sort_key(column.type_oid)
-    return value_key(order_of(column.collation), column.type_oid)
+        return ""
+    order = order_of(column.collation)
+    older = (one for attnum, one in older_orders(target) if attnum == column.id and unrecorded(one) == order)
+    return next(older, "") or recorded(order)
+
+
+def _identity(column: Column, order: str) -> Convert | None:
+    return value_key(order, column.type_oid) if order else sort_key(column.type_oid)
 
 
 def _each(converts: Sequence[Convert | None]) -> Callable[[Sequence[Any]], Values]:
@@ -107,19 +115,17 @@ class KeyTypes:
         """A referring row's values, as those of the referenced columns."""
         self.assigned = _each([_assigned(oid, column) for column, oid in pairs])
         """A referenced row's values, as they are stored in a referring one."""
-        self.identity = _each([_identity(column) for column in others])
+        orders = [_loose_order(target, column) for column in others]
+        self.identity = _each([_identity(column, order) for column, order in zip(others, orders, strict=True)])
         """Values of the referenced columns in a form that is equal where they are."""
         self.searchable = not any(column.type_oid in _TEXTS and oid == oids.BPCHAR for column, oid in pairs)
         """Whether values can be found as a referring column has them: not those with other blanks."""
-        self._collations = {
-            attnum: recorded(order_of(other.collation)) if is_nondeterministic(other.collation) else ""
-            for attnum, other in zip(key.columns, others, strict=True)
-        }
+        self._collations = dict(zip(key.columns, orders, strict=True))
         self._integral = [i for i, (c, oid) in enumerate(pairs) if c.type_oid in _INTEGERS and oid == oids.NUMERIC]
 
     def searches(self, index: Index) -> bool:
         """Whether an index on the referring columns finds all rows that refer to a key."""
-        kept = {part.column_id: part.sort_keys for part in index.columns}
+        kept = {part.column_id: part.recorded_sort_keys for part in index.columns}
         return self.searchable and all(kept[attnum] == wanted for attnum, wanted in self._collations.items())
 
     def sought(self, values: Values) -> Values | None:

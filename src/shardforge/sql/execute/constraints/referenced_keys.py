@@ -23,7 +23,7 @@ class ReferencedKeys:
         order = {attnum: place for place, attnum in enumerate(referenced.key.target_columns)}
         self._order = [order[part.column_id] for part in referenced.index.columns]
         columns = [column_of(referenced.target, part.column_id) for part in referenced.index.columns]
-        orders = [part.sort_keys for part in referenced.index.columns]
+        orders = [part.recorded_sort_keys for part in referenced.index.columns]
         self._keyed = keys_in(orders, [column.type_oid for column in columns]) if any(orders) else None
         if any(is_nondeterministic(c.collation) != bool(k) for c, k in zip(columns, orders, strict=True)):
             raise unsupported("a foreign key to a column whose unique index has another collation")

@@ -108,7 +108,7 @@ class ReferringRows:
         order = {attnum: place for place, attnum in enumerate(self._key.columns)}
         columns = index.columns[: len(self._key.columns)]
         leading = [order[part.column_id] for part in columns]
-        kept, types = [part.sort_keys for part in columns], [part.type_oid for part in columns]
+        kept, types = [part.recorded_sort_keys for part in columns], [part.type_oid for part in columns]
         keyed = keys_in(kept, types) if any(kept) else None
         spans: list[Bounds] = []
         for item in each(keys):
@@ -132,7 +132,7 @@ def _index_on(source: Table, key: ForeignKey) -> Index | None:
     shard = set(source.sharding.shard_key)
     for index in source.indexes:
         leading = {part.column_id for part in index.columns[: len(wanted)]}
-        usable = index.state == "public" and index.predicate is None and not index.inverted
+        usable = index.state == "public" and index.predicate is None and not index.inverted and index.is_usable
         if usable and leading == wanted and shard <= wanted:
             return index
     return None

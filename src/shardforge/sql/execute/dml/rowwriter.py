@@ -14,6 +14,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
+from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import WIDE_ROW, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
@@ -102,12 +103,14 @@ class IndexWriter:
         self.types = [types.get(part.column_id, part.type_oid) for part in index.columns]
         """The types of the indexed values."""
         self._shown = self._reader(position, layout, expressions)
-        keys = [part.sort_keys for part in index.columns]
+        keys = [part.recorded_sort_keys for part in index.columns]
         self._values = _keyed(self._shown, keys, self.types) if any(keys) else self._shown
         self.shard = picker([position[attnum] for attnum in self.space.shard_key])
         """A row's values of the shard key, when that leads the index's keys."""
         self._primary = picker([position[part.column_id] for part in table.indexes[0].columns])
         self._predicate = None if predicate is None else compile_expression(predicate, layout)
+        if not index.is_computable:
+            self._predicate = _refusing(index)
         self._delete_only = index.state == "delete_only"
         self.shares_keys = index.unique and index.state == "write_only"
         """Whether a row may have no entry yet, while another row with the same key has one."""
@@ -187,6 +190,19 @@ class IndexWriter:
 def _keyed(values: Function, sort_keys: Sequence[str], types: Sequence[int]) -> Function:
     keyed = keys_in(sort_keys, types)
     return lambda row, ctx: keyed(values(row, ctx))
+
+
+def _refusing(index: Index) -> Function:
+    """A predicate that lets no entry be made or sought, because it might not be the one that the row has."""
+
+    def refuse(row: Row, ctx: Any) -> Any:
+        raise QueryError(
+            f'the expressions of index "{index.name}" were computed by another library ICU than this node uses',
+            "0A000",
+            hint="REINDEX the table.",
+        )
+
+    return refuse
 
 
 def _at(offset: int) -> Function:

@@ -30,7 +30,7 @@ from shardforge.sql.catalog.partitioning import (
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.paths.terms import column_terms
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.collation.orders import recorded
+from shardforge.sql.types.collation.orders import recorded, without_digest
 from shardforge.sql.types.values import Array
 
 _BELOW_ALL: Final = b""
@@ -72,7 +72,8 @@ def _found(table: Table, conditions: list[tree.Expression]) -> Iterator[tree.Wit
     for item in column_terms(scan, conditions):
         if item.place not in types or not isinstance(item.value, tree.Const) or item.value.value is None:
             continue
-        column = PartitionColumn(item.place, type_oid=types[item.place], order=recorded(item.order))
+        order, digest = without_digest(recorded(item.order))
+        column = PartitionColumn(item.place, type_oid=types[item.place], order=order, digest=digest)
         encode = bound_encoder([column])
         value: Any = item.value.value
         keys = sorted(encode([one]) for one in (value.elements if item.many else (value,)) if one is not None)

@@ -27,7 +27,7 @@ from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.inverted import inverted_access
 from shardforge.sql.plan.paths.shapes import Edge
 from shardforge.sql.plan.paths.terms import Places, Term, terms_of
-from shardforge.sql.types.collation.orders import is_available, recorded
+from shardforge.sql.types.collation.orders import recorded
 
 _ROWS_MIN: Final = 200.0
 """Reading a whole table costs at least so many rows: it may have grown since it was sampled, and a serializable
@@ -139,7 +139,7 @@ def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expr
         yield_point()
         if index.state != "public" and not index.primary:
             continue
-        if not all(is_available(part.order) for part in index.columns if part.order):
+        if not index.is_usable:
             continue
         predicate = TRUE if index.predicate is None else over_scan(scan, index.predicate)
         guard = TRUE if predicate is TRUE else FALSE if predicate is None else guard_for(places, predicate, conditions)
@@ -248,7 +248,7 @@ class _IndexPaths:
         for (place, value, order), number, part in following:
             if place != number or part.descending != parts[at].descending or is_shape(part.type_oid):
                 break
-            if recorded(order) != part.order:
+            if recorded(order) != part.recorded_order:
                 break
             more.append(value)
         of_right = isinstance(term.value, Edge) and term.value.of_right
@@ -264,7 +264,7 @@ def _matched(
     """
     equal: list[Term] = []
     for number, part in zip(numbers, parts, strict=True):
-        about = [term for term in terms if term.place == number and term.fits(part.order)]
+        about = [term for term in terms if term.place == number and term.fits(part.recorded_order)]
         if not about:
             break
         match = next((term for term in about if term.strategy == EQUAL), None)
@@ -307,7 +307,7 @@ def _unions(context: PlanContext, places: Places, conditions: Sequence[Expressio
 
 def readable(index: Index) -> bool:
     """Whether any query may read the index: it is complete, and every row of the table is in it."""
-    return index.state == "public" and index.predicate is None
+    return index.state == "public" and index.predicate is None and index.is_usable
 
 
 def is_covered(places: Places, access: Access, attnums: Sequence[int]) -> bool:

@@ -45,7 +45,7 @@ def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequenc
                 break
             if not keys_are_ordered(place.type):
                 break
-            if recorded(order) != part.order:
+            if recorded(order) != part.recorded_order:
                 break
             fixed.add(number)
             backwards = reverse

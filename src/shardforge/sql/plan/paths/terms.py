@@ -47,7 +47,7 @@ from shardforge.sql.plan.paths.prefixes import PrefixBound, prefix_bounds
 from shardforge.sql.plan.paths.shapes import Edge, edge_limits
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types import oids
-from shardforge.sql.types.collation.orders import NONDETERMINISTIC, recorded
+from shardforge.sql.types.collation.orders import is_available, is_current, recorded, unrecorded
 from shardforge.sql.types.collation.weights import WEIGHTS
 from shardforge.sql.types.registry import is_array, type_by_oid
 
@@ -78,7 +78,7 @@ class Term:
 
     def fits(self, order: str) -> bool:
         """Whether keys in a recorded order can answer it."""
-        return self.strategy == EQUAL or recorded(self.order) == order
+        return is_available(order) if self.strategy == EQUAL else recorded(self.order) == order
 
 
 class Place(NamedTuple):
@@ -118,9 +118,9 @@ class Places:
         expression = None if part.expression is None else over_scan(self.scan, part.expression)
         if part.sort_keys:
             column = next((column for column, attnum in self.scan.columns if attnum == part.column_id), None)
-            locale = part.sort_keys[part.sort_keys.index(NONDETERMINISTIC) :]
-            usable = column is not None and recorded(locale) == part.sort_keys
-            expression = tree.CollationKey(tree.ColumnRef(column, 0), locale) if column and usable else None
+            order = part.recorded_sort_keys  # a query names only an older library (`sharing.libraries.older_orders`)
+            named = unrecorded(order) if is_current(order) else order
+            expression = tree.CollationKey(tree.ColumnRef(column, 0), named) if column else None
         new = Place(-1 - len(self._computed), oids.BYTEA if part.sort_keys else part.type_oid)
         place = self._computed.setdefault(part, next((p for e, p in self._expressions if e == expression), new))
         if expression is not None:

@@ -1,7 +1,7 @@
 """Which tables a statement uses, and the lock that keeps DDL away from each while its transaction lasts.
 
 Views are locked like tables. Besides the tables named: those that a foreign key leads to, for what is changed may be
-checked or cascaded there.
+checked or cascaded there. A table whose keys are being checked has one more lock to wait at (`library_checks`).
 Source: PostgreSQL 15, table 13.2 of the manual; src/backend/utils/adt/ri_triggers.c (locks of the checks).
 """
 
@@ -15,6 +15,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.inheritance import is_whole, members
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View
 from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.catalog.sharing.libraries import check_lock, is_unchecked
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 
@@ -38,6 +39,8 @@ def tables_used(parts: Sequence[object], catalog: CatalogSnapshot, needs: Sequen
         known = found.get(table.id)
         if known is None or known.mode < mode:
             found[table.id] = TableUse(table.id, mode, table.name)
+        if known is None and isinstance(table, Table) and is_unchecked(table):
+            found[check_lock(table.id)] = TableUse(check_lock(table.id), TableLockMode.ACCESS_SHARE, table.name)
 
     for part in each(parts):
         if isinstance(part, tree.Scan):

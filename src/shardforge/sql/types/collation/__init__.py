@@ -4,7 +4,7 @@
     values    the keys of values that hold texts: arrays, rows and documents
     columns   the keys of a whole Arrow column
     weights   the order of the GNU C library, from a table that `export` has written
-    icu       the library ICU
+    icu       the libraries ICU: the pinned one, and those of the system
 
 Invariant: in a deterministic order, two texts have the same key only if they have the same bytes.
 """

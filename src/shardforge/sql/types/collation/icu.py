@@ -1,24 +1,33 @@
 """Sort keys and cases by the library ICU.
 
-There may be two libraries: that of the pinned wheel, and the system's, with which older indexes were made. Both are
-called through their C interface, so the same code serves them. Each is loaded when it is first needed.
+There may be several libraries: that of the pinned wheel, and those of the system, with which older indexes were made.
+All are called through their C interface, so the same code serves them. Each is loaded when it is first needed.
 """
 
 from __future__ import annotations
 
 import codecs
 import ctypes
+import hashlib
 import mmap
+import string
+import struct
 from collections.abc import Callable, Iterator
 from functools import cache
 from importlib import import_module
+from itertools import chain, product
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import on_thread
 
-_SYSTEM_FILES: Final = {f"libicui18n.so.{major}": f"_{major}" for major in range(90, 49, -1)}
+PINNED_VERSION: Final = "77.1"
+"""The ICU in the wheel that pyproject.toml pins. Stored keys depend on it: see docs/design/collations.md."""
+_SYSTEM_FILES: Final = {f"libicui18n.so.{major}": f"_{major}" for major in range(90, 49, -1)} | {
+    "/usr/lib/libicucore.dylib": ""
+}
+"""Each with the suffix of its functions' names."""
 _ROOM_PER_UNIT: Final = 4
 """Bytes of a key for each unit of UTF-16, which suffices for most texts."""
 _GROWTH_MAX: Final = 3
@@ -37,33 +46,35 @@ class Library(NamedTuple):
 
 
 @cache
-def _pinned() -> Library | None:
+def pinned() -> Library | None:
+    """The library that is installed with this release; None on a platform without it."""
     try:
         module = import_module("icu._icu_")
     except ImportError:  # the platform has no wheel
         return None
-    return Library(ctypes.CDLL(module.__file__), f"_{module.ICU_VERSION.split('.')[0]}")
+    if module.ICU_VERSION != PINNED_VERSION:  # another build of that module, which uses the system's library
+        return None
+    return Library(ctypes.CDLL(module.__file__), f"_{PINNED_VERSION.split('.')[0]}")
 
 
 @cache
-def _of_system() -> Library | None:
-    for file, suffix in (*_SYSTEM_FILES.items(), ("/usr/lib/libicucore.dylib", "")):
-        try:
-            return Library(ctypes.CDLL(file), suffix)
-        except OSError:
-            continue
-    return None
+def _of_system(file: str) -> Library | None:
+    try:
+        library = Library(ctypes.CDLL(file), _SYSTEM_FILES[file])
+        library.function("ucol_open")
+    except (OSError, AttributeError):  # it is not installed, or was built with other names for its functions
+        return None
+    return library
 
 
-def libraries(*, system_first: bool = False) -> Iterator[Library]:
-    """The libraries that this node has."""
-    loaders = (_of_system, _pinned) if system_first else (_pinned, _of_system)
-    return filter(None, (load() for load in loaders))
+def libraries() -> Iterator[Library]:
+    """The libraries that this node has: the pinned one, and then the system's from the newest to the oldest."""
+    return filter(None, chain([pinned()], map(_of_system, _SYSTEM_FILES)))
 
 
-def preferred(*, system_first: bool = False) -> Library:
-    """The first of them. Raises: 0A000."""
-    for library in libraries(system_first=system_first):
+def preferred() -> Library:
+    """The library of queries and of new keys. Raises: 0A000."""
+    for library in libraries():
         return library
     raise QueryError(
         "this collation takes the library ICU, which this system does not have",
@@ -93,6 +104,40 @@ def rules_version(library: Library, locale: str) -> str:
     return ".".join(map(str, numbers))
 
 
+def has_rules(library: Library, locale: str, version: str) -> bool:
+    """Whether a library knows a language, and its rules have this version."""
+    try:
+        return rules_version(library, locale) == version
+    except QueryError:
+        return False
+
+
+def _sample() -> bytes:
+    """A text in UTF-16 whose key shows a library's weights. It must never change, because its digests are stored.
+
+    It has all characters of the first two planes, and the pairs that languages most often join to one letter.
+    """
+    points = [*range(1, 0xD800), *range(0xE000, 0x20000)]
+    characters = struct.pack(f"<{len(points)}I", *points).decode("utf-32-le")
+    followers = string.ascii_lowercase + "".join(map(chr, range(0x300, 0x330)))
+    return " ".join([characters, *map("".join, product(string.ascii_letters, followers))]).encode("utf-16-le")
+
+
+def _key_of(library: Library) -> Any:
+    function = library.function("ucol_getSortKey")
+    function.argtypes = (ctypes.c_void_p, ctypes.c_char_p, ctypes.c_int32, ctypes.c_char_p, ctypes.c_int32)
+    return function
+
+
+@cache
+def digest(library: Library, locale: str) -> str:
+    """A decimal number that tells libraries apart whose keys for a language differ. Raises: 22023."""
+    collator, key_of, units = _collator(library, locale), _key_of(library), _sample()
+    key = ctypes.create_string_buffer(key_of(collator, units, len(units) // 2, None, 0))
+    key_of(collator, units, len(units) // 2, key, len(key))
+    return str(int.from_bytes(hashlib.sha256(key.raw).digest()[:8], "big"))
+
+
 def _units(text: str) -> bytes:
     return sliced.joined([piece.encode("utf-16-le") for piece in sliced.slices(text, sliced.PIECE)])
 
@@ -107,8 +152,7 @@ def key_function(library: Library, locale: str, *, deterministic: bool) -> Calla
 
     `deterministic`: the text's bytes follow.
     """
-    collator, key_of = _collator(library, locale), library.function("ucol_getSortKey")
-    key_of.argtypes = (ctypes.c_void_p, ctypes.c_char_p, ctypes.c_int32, ctypes.c_char_p, ctypes.c_int32)
+    collator, key_of = _collator(library, locale), _key_of(library)
 
     def long_key(text: str) -> bytes:
         units = _units(text)

@@ -1,0 +1,53 @@
+"""The bounds of range partitions hold keys, as an index does. Their texts give these keys again by another library."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.partitioning import PartitionColumn, overlapping
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.tables.partitions import check_rows, lock_whole, range_bound
+from shardforge.sql.parse import parse
+from shardforge.sql.types.collation.orders import is_current, recorded, unrecorded, without_digest
+
+
+async def with_new_bounds(ddl: Ddl, table: Table) -> list[Table]:
+    """The partitions with the bounds that their texts have in the orders of `table`. Raises: 42P17 for an empty one."""
+    found = []
+    for partition in partitions_of(ddl.catalog, table):
+        bound = partition.bound
+        if bound is not None and not bound.default:
+            [statement] = parse(f"CREATE TABLE part PARTITION OF whole {bound.text}")
+            made = await range_bound(ddl, table, partition.name, statement.node["CreateStmt"]["partbound"])
+            bound = replace(bound, lower=made.lower, upper=made.upper)
+        found.append(replace(partition, bound=bound))
+    return found
+
+
+def has_older_bounds(table: Table) -> bool:
+    """Whether its partitions have bounds by another library than new ones get."""
+    columns = table.partitioning.columns if table.partitioning else ()
+    return not all(is_current(column.recorded_order) for column in columns)
+
+
+async def renew_bounds(ddl: Ddl, known: Table) -> None:
+    """Give the bounds the library of new keys. No row is moved. Raises: 42P17, 23514 if one would have to be."""
+    table = await lock_whole(ddl, known)
+    assert table.partitioning is not None, "asked of partitioned tables"
+    partitioning = replace(table.partitioning, columns=tuple(map(_renewed, table.partitioning.columns)))
+    table = replace(table, partitioning=partitioning, version=table.version + 1)
+    partitions = await with_new_bounds(ddl, table)
+    bounds = [(one.name, one.bound) for one in partitions if one.bound is not None]
+    for place, (name, bound) in enumerate(bounds):
+        if clash := overlapping(partitioning, bound, bounds[:place]):
+            raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
+    await ddl.put(table, *(replace(one, version=one.version + 1) for one in partitions))
+    await check_rows(ddl, table, f'a row of "{table.name}" belongs in another partition by the new library ICU')
+
+
+def _renewed(column: PartitionColumn) -> PartitionColumn:
+    order, digest = without_digest(recorded(unrecorded(column.order)))
+    return replace(column, order=order, digest=digest)

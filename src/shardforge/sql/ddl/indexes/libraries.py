@@ -1,0 +1,141 @@
+"""Finds out which library ICU has made the keys of a table, where its descriptor has no digest, and records it.
+
+The version of the rules does not tell: ICU 72 and 73 share one, and their keys for `@` differ. So each installed
+library with that version is tried. It fits an index if it gives all rows exactly the entries that are stored. A sample
+would miss the one row with a rare character, and the few entries that an earlier release wrote with a changed library.
+The rows and the entries are read at one snapshot, so writers in other processes go on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import aclosing
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.partitioning import PartitionColumn, Partitioning
+from shardforge.sql.catalog.sharing.libraries import (
+    has_unchecked_bounds,
+    has_unchecked_expressions,
+    has_unchecked_keys,
+    stored_indexes,
+)
+from shardforge.sql.ddl.backfill.by_rows import index_writer, scan_rows
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.indexes.bounds import with_new_bounds
+from shardforge.sql.ddl.indexes.concurrently import BESIDE_WRITERS
+from shardforge.sql.ddl.tables.table_builder import replace_index
+from shardforge.sql.ddl.tables.text_orders import computing_orders
+from shardforge.sql.types.collation import icu
+from shardforge.sql.types.collation.orders import digest_by, is_available, lacks_digest, was_of_system
+from shardforge.txn.coordinator import Isolation, Transaction
+
+Part = TypeVar("Part", bound=IndexColumn | PartitionColumn)
+
+_BY_UNKNOWN: Final = ("0:und",)
+"""The `computed_by` of an index whose entries are not those of today's library. No library has this version."""
+
+
+async def record_libraries(ddl: Ddl, known: Table) -> Table:
+    """Store the digests of the libraries that fit. Keys that no library of this node fits stay unchecked."""
+    before = table = await ddl.lock(known, BESIDE_WRITERS)
+    for index in stored_indexes(before):  # the primary index comes first, and the others have its keys
+        table = replace_index(table, await _checked_index(ddl, table, index))
+    if has_unchecked_bounds(table):
+        table = await _with_checked_bounds(ddl, table)
+    if table != before:
+        table = replace(table, version=table.version + 1)
+        await ddl.put(table)
+    return table
+
+
+def _with_digests(parts: tuple[Part, ...], orders: list[str]) -> Iterator[tuple[Part, ...]]:
+    """The columns with the digests of each library that may have made their keys in these recorded orders."""
+    tried: list[list[str]] = []
+    for library in icu.libraries():
+        digests = [
+            digest_by(order, library) if lacks_digest(order) else part.digest
+            for part, order in zip(parts, orders, strict=True)
+        ]
+        if digests not in tried and all(digests[place] for place, order in enumerate(orders) if lacks_digest(order)):
+            tried.append(digests)
+            yield tuple([replace(part, digest=digest) for part, digest in zip(parts, digests, strict=True)])
+
+
+async def _checked_index(ddl: Ddl, table: Table, index: Index) -> Index:
+    is_in_doubt = False
+    if has_unchecked_expressions(table, index):
+        orders = computing_orders(ddl, table, index)
+        is_in_doubt = any(map(was_of_system, orders))
+        checked = replace(index, computed_by=orders)
+    else:
+        checked = index
+    if not has_unchecked_keys(index):
+        fits = not is_in_doubt or await _fits(ddl, table, checked)
+        return checked if fits else replace(index, computed_by=_BY_UNKNOWN)
+    for columns in _with_digests(
+        index.columns, [one.recorded_order or one.recorded_sort_keys for one in index.columns]
+    ):
+        candidate = replace(checked, columns=columns)
+        if await _fits(ddl, table, candidate):
+            return candidate
+    return index
+
+
+async def _fits(ddl: Ddl, table: Table, index: Index) -> bool:
+    """Whether the stored entries of an index are those that this node makes from the rows."""
+    table = replace_index(table, index)
+    needed = index.recorded_orders + (() if index.unique else table.indexes[0].recorded_orders)
+    if not all(map(is_available, needed)):
+        return False
+    reading = ddl.store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
+    with ddl.ctx.as_owner(table):
+        return await followed_by(_has_entries_of_rows(ddl, table, index, reading), reading.rollback)
+
+
+async def _has_entries_of_rows(ddl: Ddl, table: Table, index: Index, reading: Transaction) -> bool:
+    writer, context, found = index_writer(ddl, table, index), ddl.ctx.execution, 0
+    async with aclosing(scan_rows(ddl, table, reading)) as chunks:
+        async for chunk in chunks:
+            wanted = [(entry.key, key) for key, row in chunk for entry in writer.old_entries(row, context)]
+            keys = [key for key, _ in wanted]
+            stored = keys if index.primary else await reading.get_many(keys)
+            present = sum(row_key == value for (_, row_key), value in zip(wanted, stored, strict=True))
+            if present < len(wanted) and index.state == "public":  # one that is being built lacks entries
+                return False
+            found += present
+    return index.primary or found == await _count_entries(IndexSpace(table, index), reading)
+
+
+async def _count_entries(space: IndexSpace, reading: Transaction) -> int:
+    owns, count = space.owner(), 0
+    async for chunk in reading.scan_spans(space.whole()):
+        count += len(chunk) if owns is None else sum(owns(key) for key, _ in each(chunk))
+    return count
+
+
+async def _with_checked_bounds(ddl: Ddl, table: Table) -> Table:
+    assert table.partitioning is not None, "it has bounds"
+    strategy, parts = table.partitioning.strategy, table.partitioning.columns
+    for columns in _with_digests(parts, [part.recorded_order for part in parts]):
+        candidate = replace(table, partitioning=Partitioning(strategy, columns))
+        if await _has_these_bounds(ddl, candidate):
+            return candidate
+    return table
+
+
+async def _has_these_bounds(ddl: Ddl, table: Table) -> bool:
+    """Whether the text of each bound gives the keys that are stored."""
+    try:
+        return await with_new_bounds(ddl, table) == partitions_of(ddl.catalog, table)
+    except QueryError as error:
+        if error.sqlstate != "42P17":
+            raise
+        return False  # a range is empty in this order
