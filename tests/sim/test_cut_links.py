@@ -10,7 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from shardforge.cluster import leaders
-from shardforge.cluster.links import LinkTable, _Record
+from shardforge.cluster.links import LinkTable
+from shardforge.cluster.probation import Probation
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.node.link_watch import LinkWatch
 from shardforge.node.stale_reads import StaleReads
@@ -217,7 +218,7 @@ MUTANTS = {
     "no probes, and two nodes apart": (UNNOTICED, cut_of("two other nodes"), "no progress"),
     "no probes, and a start behind a cut": (UNNOTICED, cut_of("a node starts behind a cut"), "no progress"),
     "an excluded node keeps its shards": (
-        (LinkWatch._hand_over, "if not self.excluded:", "if True:"),
+        (LinkWatch._hand_over, "if self._host.node not in set_aside:", "if True:"),
         cut_of("a leader and the controller"),
         "no progress",
     ),
@@ -228,7 +229,7 @@ MUTANTS = {
     ),
     "no detours": ((LinkTable.detours, "if not self.own.distrusted:", "if True:"), play_bridge, "no progress"),
     "no probation": (
-        (_Record.distrusted, "self.worked < self.probation", "self.worked < min(1, self.probation)"),
+        (Probation.lasts, "self.worked < self.rounds", "self.worked < min(1, self.rounds)"),
         lambda: run_scene(a_link_flaps),
         "it flaps",
     ),

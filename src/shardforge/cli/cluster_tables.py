@@ -60,7 +60,7 @@ def nodes(found: dict[str, Any]) -> Table:
             str(node["id"]) if machine == node["id"] else f"└ {node['id']}",
             node["address"],
             node["version"] or "-",
-            "excluded" if node.get("excluded") else node["state"],
+            _state(node),
             "observer" if node.get("observer") else "voter",
             _yes(node["alive"]),
             _yes(node["serving"]),
@@ -69,6 +69,10 @@ def nodes(found: dict[str, Any]) -> Table:
             f"{node['silent_seconds']:.1f} s",
         )
     return table
+
+
+def _state(node: dict[str, Any]) -> str:
+    return "excluded" if node.get("excluded") else "sick" if node.get("sick") else str(node["state"])
 
 
 def _order(row: tuple[int, dict[str, Any]]) -> tuple[int, int]:

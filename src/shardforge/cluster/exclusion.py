@@ -22,11 +22,17 @@ Nodes: TypeAlias = frozenset[NodeId]
 
 
 def excluded_nodes(
-    links: Connectivity, controller: NodeId, meta: Collection[int], observers: Collection[NodeId], before: Nodes
+    links: Connectivity,
+    controller: NodeId,
+    meta: Collection[int],
+    observers: Collection[NodeId],
+    before: Nodes,
+    badly_linked: Nodes = frozenset(),
 ) -> Nodes:
     """The nodes that must not serve. `meta` are the meta shard's voters, and `before` is the last answer.
 
     A link on probation counts as cut, unless a majority can serve only with it.
+    The `badly_linked` nodes are excluded rather than others.
     """
     voting = links.running.difference(observers)
 
@@ -37,7 +43,14 @@ def excluded_nodes(
         dropped = links.running - serving - before
         can_control = not serving.isdisjoint(meta)
         keeps = -len(dropped & voting), -len(dropped)
-        return can_control, has_majority(serving), *keeps, len(serving), controller in serving
+        return (
+            can_control,
+            has_majority(serving),
+            -len(serving & badly_linked),
+            *keeps,
+            len(serving),
+            controller in serving,
+        )
 
     def choose(cuts: Iterable[Link]) -> tuple[Nodes, Nodes]:
         apart = _apart(cuts)

@@ -9,12 +9,14 @@ PURE: rounds are counted, and no clock is read. Source: the heartbeat counters o
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
+from shardforge.cluster.probation import Probation
+from shardforge.cluster.sickness import Condition
 from shardforge.ids import NodeId
 
 ROUND_SECONDS: Final = 0.5
@@ -24,11 +26,6 @@ DOUBT_ROUNDS: Final = 3
 """While one link is cut, so many are enough for others. So cuts of one moment are judged together."""
 RUNNING_ROUNDS: Final = 10
 """A node runs until its newest report is so old. Each node that passes a report on adds a round."""
-PROBATION_ROUNDS: Final = 16
-"""A link that was cut is trusted again when it has worked for so long. Each further cut doubles the time."""
-PROBATION_ROUNDS_MAX: Final = 128
-FORGIVEN_ROUNDS: Final = 256
-"""When a link has worked for so long, its next cut counts as the first."""
 
 
 class Link(NamedTuple):
@@ -51,6 +48,8 @@ class LinkReport(msgspec.Struct, frozen=True, array_like=True):
     """The nodes to which the link is cut, or on probation."""
     ended: int = 0
     """The incarnation of its process, if that serves no more because the node is excluded."""
+    condition: Condition | None = None
+    """Nodes of release 0.4.0 tell none."""
 
     @property
     def tells_of_trouble(self) -> bool:
@@ -78,27 +77,19 @@ class _Record:
 
     seen_round: int = 0
     against: int = 0
-    worked: int = 0
-    probation: int = 0
-    """The rounds that it has to work after its last cut; 0 if it had none lately."""
-
-    @property
-    def distrusted(self) -> bool:
-        return self.worked < self.probation
+    probation: Probation = field(default_factory=Probation)
 
     def note_answer(self) -> None:
         self.against = 0
-        self.worked += 1
-        if self.worked >= FORGIVEN_ROUNDS:
-            self.probation = 0
+        self.probation.note_good_round()
 
     def note_silence(self) -> None:
         """The other node has made a round, and has not answered."""
         self.against += 1
         if self.against == CUT_ROUNDS:
-            self.probation = min(2 * self.probation, PROBATION_ROUNDS_MAX) or PROBATION_ROUNDS
-        if self.against >= CUT_ROUNDS or (self.against >= DOUBT_ROUNDS and self.distrusted):
-            self.worked = 0
+            self.probation.begin()
+        elif self.against >= DOUBT_ROUNDS and self.probation.lasts:
+            self.probation.note_bad_round()
 
 
 class LinkTable:
@@ -137,8 +128,16 @@ class LinkTable:
             if report is not None:
                 record.seen_round = report.round
         unanswered = {node: record.against for node, record in records.items() if not answered[node]}
-        distrusted = [node for node, record in records.items() if record.distrusted]
+        distrusted = [node for node, record in records.items() if record.probation.lasts]
         self.own = replace(self.own, round=self.own.round + 1, unanswered=unanswered, distrusted=distrusted)
+
+    def note_condition(self, condition: Condition) -> None:
+        """Set `LinkReport.condition`, at the end of a round."""
+        self.own = replace(self.own, condition=condition)
+
+    def conditions(self) -> dict[NodeId, Condition]:
+        """Those of the other nodes that run."""
+        return {node: report.condition for node, report in self.reports.items() if report.condition is not None}
 
     def note_end(self, incarnation: int) -> None:
         """Set `LinkReport.ended`. The report gets a new number, so that others take it as news."""

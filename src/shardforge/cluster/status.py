@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from shardforge.cluster.links import Link, in_words
 from shardforge.cluster.members import ACTIVE, Member, machine_count, odd
+from shardforge.cluster.sickness import Symptom
 from shardforge.encoding.keys import without_values
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import ConfState
@@ -62,6 +63,7 @@ class NodeStatus(NamedTuple):
     """Whether it must not serve, because of a cut link."""
     clock_offset_us: int = 0
     """By how much its clock is ahead of the cluster's time."""
+    sickness: Symptom | None = None
 
 
 class Known(NamedTuple):
@@ -131,6 +133,7 @@ def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tu
         return UNAVAILABLE, f"The cluster is unavailable: {', and '.join(['this node reaches no majority', *faults])}."
     if silent := [node["id"] for node in nodes if not node["alive"]]:
         faults.append(f"{_named(silent)} {'does' if len(silent) == 1 else 'do'} not answer")
+    faults += [f"node {node['id']} is sick ({node['sickness']})" for node in nodes if node["sick"]]
     if full := [node["id"] for node in nodes if node["alive"] and node["disk"] == "full"]:
         faults.append(f"the disk is full at {_named(full)}")
     wrong_clocks = {node["id"]: node["clock_offset_us"] for node in nodes if node["alive"] and node["clock_wrong"]}
@@ -162,6 +165,8 @@ def _node(node: NodeStatus) -> dict[str, Any]:
         "alive": node.alive,
         "serving": node.is_controller,
         "excluded": node.excluded,
+        "sick": None if node.sickness is None else node.sickness.cause.value,
+        "sickness": None if node.sickness is None else node.sickness.words,
         "observer": member.observer,
         "version": member.version,
         "holds_version": node.holds_version,

@@ -206,7 +206,8 @@ class Operations:
         led = Counter(shard.leader for shard in shards)
         watch = self._peering.link_watch
         nodes = [self._node_status(member, controller, controller_node, led[member.id]) for member in members]
-        nodes = [node._replace(excluded=node.member.id in watch.verdict.excluded) for node in nodes]
+        excluded, sick = watch.verdict.excluded, watch.health.sick
+        nodes = [one._replace(excluded=one.member.id in excluded, sickness=sick.get(one.member.id)) for one in nodes]
         return document(
             self._identity.cluster_name,
             self._identity.cluster_id,
@@ -246,7 +247,7 @@ class Operations:
                 len(host.replicas),
                 leaders,
                 0.0,
-                host.lag_ms,
+                host.clockwork.lag_ms,
                 host.space if host.space.total else None,
                 host.repaired,
                 self._live.now.cluster.hold_version,

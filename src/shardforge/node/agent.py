@@ -98,7 +98,7 @@ class NodeAgent:
             self.learn(AddressBook(0, NodeId(0), nodes, observers))
         self.calls = Calls(host.node, host.detours, self.controller_node)
         """How this node asks others, and itself."""
-        self.link_watch = LinkWatch(services, lambda: self.book.observers)
+        self.link_watch = LinkWatch(services, lambda: self.book)
         self.calls.answer(REPORT, self._on_report)
         self.calls.answer(CREATE, self._on_create)
         self.calls.answer(DROP, self._on_drop)

@@ -33,7 +33,10 @@ async def hand_over(host: Host, alive: Collection[NodeId]) -> None:
     def heir(replica: Replica) -> NodeId:
         match, committed = replica.followers(), replica.commit_index
         behind = {node: max(0, committed - match.get(node, 0)) for node in heirs(replica)}
-        return min(behind, key=lambda node: (asked[replica.id, node], behind[node], given[node], node))
+        return min(
+            behind,
+            key=lambda node: (node in host.surroundings.sick, asked[replica.id, node], behind[node], given[node], node),
+        )
 
     for _ in range(ROUNDS):
         led = [replica for replica in host.live if replica.is_leader and replica.failure is None and heirs(replica)]

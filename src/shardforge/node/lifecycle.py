@@ -57,8 +57,8 @@ class Sessions(Protocol):
         """Let the sessions of an incarnation begin."""
         ...
 
-    def refuse_by(self, refusal: Callable[[], str]) -> None:
-        """Refuse new clients at once whenever `refusal` gives a reason."""
+    def refuse_by(self, refusal: Callable[[], str], sickness: Callable[[], str]) -> None:
+        """Refuse new clients at once whenever `refusal` gives a reason, and be unready while `sickness` does."""
         ...
 
     async def end_incarnation(self, reason: TransactionError) -> None:
@@ -126,7 +126,7 @@ class Lifecycle:
         self._peering = peering
         self._links = peering.link_watch
         self._sessions = sessions
-        sessions.refuse_by(self._refusal)
+        sessions.refuse_by(self._refusal, self._links.health.sickness)
         self._clock = clock
         self._blocking = blocking
         self._settings = settings

@@ -2,13 +2,14 @@
 
 Each node finds its own detours. The meta shard's leader decides which nodes are excluded, and its verdict travels with
 the probes. An excluded node hands over its shards, the meta shard too, and ends its incarnation.
+The probes also carry the nodes' vitals (`sick_watch`), and a sick node hands over in the same way.
 None of this needs the roster, a timestamp or a commit, because a cut may hold up each of these.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -16,6 +17,8 @@ import msgspec
 from shardforge.cluster.exclusion import excluded_nodes
 from shardforge.cluster.links import DOUBT_ROUNDS, ROUND_SECONDS, Connectivity, LinkReport, LinkTable, in_words
 from shardforge.ids import NodeId
+from shardforge.node.reports import AddressBook
+from shardforge.node.sick_watch import SickWatch
 from shardforge.rpc.calls import Calls, Method
 from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.leader.messages import Leave
@@ -23,6 +26,10 @@ from shardforge.shard.replica import Replica
 from shardforge.shard.services import ShardServices
 
 SHORTEST_ROUND_SECONDS: Final = 0.8 * ROUND_SECONDS
+TIMER_SECONDS: Final = 0.01
+"""A timer may ring so much too soon."""
+FURTHER_PROBES: Final = 2
+"""After each nap while a link is slow. One probe a round would take too long to show a loss of packets."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -42,25 +49,27 @@ class Probe(msgspec.Struct, frozen=True, array_like=True):
     reports: list[LinkReport]
 
 
-PROBE: Final = Method("probe", Probe, Probe, 2 * ROUND_SECONDS)
+PROBE: Final = Method("probe", Probe, Probe)
 
 
 class LinkWatch:
     """Watches one node's links for as long as the node runs."""
 
-    def __init__(self, services: ShardServices, observers: Callable[[], Collection[NodeId]]) -> None:
+    def __init__(self, services: ShardServices, book: Callable[[], AddressBook]) -> None:
+        self.health = SickWatch(services, book)
         self.verdict = Verdict()
         self.changed = Signal()
         """Sent when this node is excluded, or may serve again."""
         self._services = services
         self._host = services.host
         self._calls = Calls(self._host.node, services.network, lambda: services.controller)
-        self._observers = observers
+        self._book = book
         self._table = LinkTable(self._host.node, services.clock.wall_us())
         self._progress: dict[NodeId, int] = {}
         """`Network.progress` of each other node, at the end of the last round."""
-        self._decided_by: tuple[int, Verdict, Connectivity] | None = None
-        """The meta shard's term, the verdict and the links at this node's last decision."""
+        self._decided_by: tuple[int, Verdict, Connectivity, frozenset[NodeId]] | None = None
+        """The meta shard's term, the verdict, the links and the badly linked nodes at this node's last decision."""
+        self._further_probes = 0
         self._tasks = Tasks()
         self._calls.answer(PROBE, self._on_probe)
 
@@ -73,6 +82,11 @@ class LinkWatch:
     def excluded(self) -> bool:
         """Whether this node must not serve."""
         return self._host.node in self.verdict.excluded
+
+    @property
+    def set_aside(self) -> frozenset[NodeId]:
+        """The nodes that must lead nothing, because they are excluded or sick."""
+        return self.verdict.excluded.union(self.health.sick)
 
     @property
     def unreached(self) -> set[NodeId]:
@@ -115,10 +129,19 @@ class LinkWatch:
     async def _run(self) -> None:
         while True:
             self._probe_all()
-            await self._services.clock.sleep(self._pause())
+            await self._wait_for_answers()
             self._end_round()
             self._decide()
             self._hand_over()
+
+    async def _wait_for_answers(self) -> None:
+        now = self._services.client.now
+        end = now() + self._pause()
+        await self.health.nap(end - now())
+        while (left := end - now()) > TIMER_SECONDS:
+            if self.health.has_slow_link:
+                self._probe_some()
+            await self.health.nap(left)
 
     def _pause(self) -> float:
         """A round that gets into step with the other nodes still leaves time for answers."""
@@ -131,8 +154,17 @@ class LinkWatch:
         for node in self._others():
             _ = self._tasks.spawn(self._probe(node))
 
+    def _probe_some(self) -> None:
+        others = self._others()
+        for _ in others[:FURTHER_PROBES]:
+            self._further_probes += 1
+            _ = self._tasks.spawn(self._probe(others[self._further_probes % len(others)]))
+
     async def _probe(self, node: NodeId) -> None:
+        clock = self._services.clock
+        sent_ns = clock.monotonic_ns()
         self._hear(await self._calls.to(node, PROBE, Probe(self.verdict, self._table.told())))
+        self.health.note_trip(node, clock.monotonic_ns() - sent_ns)
 
     async def _on_probe(self, probe: Probe) -> Probe:
         self._hear(probe)
@@ -149,6 +181,8 @@ class LinkWatch:
         answered = {node: progress != before.get(node) for node, progress in self._progress.items()}
         self._table.end_round(answered)
         self._host.detours.ways = self._table.detours()
+        self.health.end_round(self._table.conditions(), self.verdict.excluded)
+        self._table.note_condition(self.health.condition)
 
     # ---- verdicts --------------------------------------------------------------------------------
 
@@ -159,10 +193,11 @@ class LinkWatch:
         if state is None:
             return
         links, before = self.links, self.verdict
-        if self._decided_by != (state.term, before, links):
-            self._decided_by = state.term, before, links
+        bad = self.health.badly_linked(table.conditions()) if links.faults() else frozenset()
+        if self._decided_by != (state.term, before, links, bad):
+            self._decided_by = state.term, before, links, bad
             voters = state.meta.members.voters
-            excluded = excluded_nodes(links, self._host.node, voters, self._observers(), before.excluded)
+            excluded = excluded_nodes(links, self._host.node, voters, self._book().observers, before.excluded, bad)
             if excluded != before.excluded and state.term >= before.age[0]:
                 self._obey(Verdict((state.term, before.age[1] + 1), excluded))
         authority.cut_off = table.unheard_here() - self.verdict.excluded
@@ -181,12 +216,15 @@ class LinkWatch:
             self.changed.send()
 
     def _hand_over(self) -> None:
-        """An excluded node still votes, and may win an election. So it looks in every round."""
-        if not self.excluded:
+        """An excluded or sick node still votes, and may win an election. So it looks in every round."""
+        set_aside = self.set_aside
+        if self._host.node not in set_aside:
             return
-        unfit = self._table.own.unanswered.keys() - self._host.detours.ways.keys() | self.verdict.excluded
+        unfit = self._table.own.unanswered.keys() - self._host.detours.ways.keys() | set_aside
         for replica in self._host.live:
             heirs = [NodeId(node) for node in replica.members.voters if node not in unfit]
+            if not heirs and self.excluded:  # a sick leader is better than one that cannot serve
+                heirs = [NodeId(node) for node in replica.members.voters if node in self.health.sick]
             if replica.is_leader and heirs:
                 replica.tell_commits()
                 replica.hand_over(_least_behind(replica, heirs))

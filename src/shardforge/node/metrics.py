@@ -12,6 +12,7 @@ from concurrent.futures import TimeoutError as TookTooLong
 from typing import Protocol
 
 from shardforge.cluster.links import Link
+from shardforge.cluster.sickness import Cause
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.admin import Operations
 from shardforge.node.agent import NodeAgent
@@ -119,6 +120,7 @@ class NodeMetrics:
             **self._engines(),
             **self._logs(),
             **self._peers(),
+            **self._vitals(),
             **self._cluster(),
             **self._store(),
         }
@@ -183,6 +185,17 @@ class NodeMetrics:
             "peer_frames_received_total": self._traffic.frames_received,
             "peer_frames_dropped_total": self._traffic.frames_dropped,
             "peer_reconnects_total": self._traffic.reconnects,
+        }
+
+    def _vitals(self) -> MetricValues:
+        health = self._peering.link_watch.health
+        symptom, vitals = health.sick.get(self._host.node), health.vitals
+        return {
+            "sick": Labelled(("cause",), {(one.value,): symptom is not None and symptom.cause is one for one in Cause}),
+            "longest_sync_seconds": vitals.sync / 1000,
+            "loop_pause_seconds": vitals.pause / 1000,
+            "core_wait_ratio": vitals.core_wait / 1000,
+            "round_trip_seconds": vitals.round_trip / 1000,
         }
 
     def _cluster(self) -> MetricValues:

@@ -175,7 +175,7 @@ class Reporter:
         looks = host.slumber is None or host.has_found_damage  # else the host's own looks are enough
         damaged = {shard: damage.message for shard, damage in host.damaged().items()} if looks else {}
         shards = self._data_shards if meta is None else [self._of(meta, meter.shards), *self._data_shards]
-        lag_ms, repaired = host.lag_ms, list(host.repaired)
+        lag_ms, repaired = host.clockwork.lag_ms, list(host.repaired)
         return NodeReport(
             host.node, address, version, shards, lag_ms, locality, damaged, *host.space, repaired, meter.process
         )

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from shardforge.raft.log_storage import LogStorage
 from shardforge.raft.messages import APPLY_THREAD, NO_NODE
+from shardforge.raft.surroundings import Surroundings
 
 NO_LIMIT = 2**63 - 1
 
@@ -29,6 +30,9 @@ class Config:
     leader has a lease, and answers reads alone while it lasts. 0: reads always ask a quorum."""
     now_us: int = 0
     """The host's clock at start: a restarted voter does not know whom it heard before."""
+    promised_until_us: int = 0
+    """The end of a longer promise that it may have made before its start."""
+    surroundings: Surroundings = field(default_factory=Surroundings)
     clock_drift: float = 0.05
     """The lease ends before the election timeout by this share of it."""
     async_storage_writes: bool = True
@@ -62,4 +66,8 @@ class Config:
     @property
     def lease_us(self) -> int:
         """How long after its sending a round that a quorum answered lets the leader read alone."""
-        return int(self.election_timeout_us * (1 - self.clock_drift))
+        return self.trusted_us(self.election_timeout_us)
+
+    def trusted_us(self, promised_us: int) -> int:
+        """How much of a time on another node's clock has surely not passed when that much has passed here."""
+        return int(promised_us * (1 - self.clock_drift))

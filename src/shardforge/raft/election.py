@@ -16,6 +16,8 @@ from shardforge.raft.state import HURRY_TICKS, Raft, Role
 
 _FORCED = b"transfer"
 """The context of a vote request that overrides promises."""
+ABSTAINED_TIMEOUTS = 6
+"""A voter that abstains stands after so many election timeouts without a leader. It may have the only whole log."""
 
 
 class Campaign(enum.Enum):
@@ -29,24 +31,32 @@ class Campaign(enum.Enum):
 def tick(raft: Raft) -> None:
     """A follower's or candidate's tick."""
     raft.election_elapsed += 1
+    raft.leaderless_ticks += 1
     if raft.hurries and not raft.promised:
         raft.stands_in -= 1
         if raft.stands_in <= 0:
             raft.hurries -= 1
-            raft.stands_in = 2 + raft.random.randrange(HURRY_TICKS)
+            raft.stands_in = 2 + raft.hurry_ticks - HURRY_TICKS + raft.random.randrange(raft.hurry_ticks)
             stand(raft)
             return
     if raft.election_elapsed < raft.randomized_election_ticks:
         return
     if stand(raft):
         raft.election_elapsed = 0
-    elif raft.is_learner:
+    elif raft.is_learner or _abstains(raft):
         raft.lead = NO_NODE  # it cannot look for another, but does not follow this one any more either
 
 
 def stand(raft: Raft) -> bool:
     """Campaign, by pre-vote first if so configured. False: this node may not, now."""
+    if _abstains(raft):
+        return False
     return _campaign_if_allowed(raft, Campaign.PRE_ELECTION if raft.config.pre_vote else Campaign.ELECTION)
+
+
+def _abstains(raft: Raft) -> bool:
+    patient = raft.leaderless_ticks < ABSTAINED_TIMEOUTS * raft.election_ticks
+    return raft.id in raft.surroundings.sick and patient and not raft.is_alone
 
 
 def on_timeout_now(raft: Raft, _message: Message) -> None:
@@ -90,8 +100,11 @@ def renew_leadership(raft: Raft) -> None:
 
     In its present term the target may still be elected, whenever what it was told arrives. In the new one it cannot: a
     quorum has voted. The promises that this campaign overrides were made to this leader.
+    A leader that abstains only steps down.
     """
-    if raft.promotable and not raft.log.has_unapplied_conf_change():
+    if _abstains(raft):
+        raft.become_follower(raft.term, NO_NODE)
+    elif raft.promotable and not raft.log.has_unapplied_conf_change():
         raft.become_follower(raft.term, NO_NODE)
         _campaign(raft, Campaign.TRANSFER)
 
@@ -102,7 +115,7 @@ def withholds_vote(raft: Raft, message: Message) -> bool:
         return False
     if raft.promised:
         return True
-    heard = raft.lead != NO_NODE and not raft.hurries and raft.election_elapsed < raft.config.election_ticks
+    heard = raft.lead != NO_NODE and not raft.hurries and raft.election_elapsed < raft.election_ticks
     return heard and raft.config.check_quorum and message.term > raft.term
 
 
@@ -115,7 +128,7 @@ def on_vote_request(raft: Raft, message: Message) -> None:
         raft.after_append.append(Message(answer, message.sender, raft.id, message.term))
         if is_vote:
             raft.election_elapsed = 0
-            raft.stands_in = 2 * HURRY_TICKS
+            raft.stands_in = 2 * raft.hurry_ticks
             raft.vote = message.sender
     else:
         raft.after_append.append(_refusal(raft, answer, message.sender))
@@ -196,7 +209,7 @@ def become_leader(raft: Raft) -> None:
     """Lead, and append the empty entry through which the log before it is committed."""
     assert raft.role is Role.CANDIDATE
     raft.reset(raft.term)
-    raft.lead = raft.id
+    raft.lead, raft.leaderless_ticks = raft.id, 0
     raft.role = Role.LEADER
     progress = raft.tracker.progress[raft.id]
     progress.become_replicate()

@@ -25,7 +25,7 @@ def on_append(raft: Raft, message: Message) -> None:
     # Without this the two would ask and answer each other for ever: the leader takes `committed` for shared.
     assert message.index != log.committed, f"the leader's log contradicts committed entry {message.index}"
     hint, hint_term = log.conflict_hint(min(message.index, log.last_index), message.log_term)
-    raft.after_append.append(
+    raft.respond(
         Message(
             MessageKind.APPEND_RESPONSE,
             message.sender,
@@ -54,6 +54,7 @@ def on_heartbeat(raft: Raft, message: Message) -> None:
             raft.term,
             context=message.context,
             sent_at=message.sent_at,
+            longer_us=raft.longer_us,
         )
     )
 
@@ -70,9 +71,9 @@ def on_snapshot(raft: Raft, message: Message) -> None:
 def _follow(raft: Raft, message: Message) -> None:
     if raft.role is not Role.FOLLOWER:
         raft.become_follower(message.term, message.sender)
-    raft.election_elapsed = raft.hurries = 0
+    raft.election_elapsed = raft.leaderless_ticks = raft.hurries = 0
     raft.lead = message.sender
-    raft.promise()
+    raft.promise(message.sender)
 
 
 def _restore(raft: Raft, snapshot: Snapshot) -> bool:

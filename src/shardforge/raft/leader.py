@@ -20,7 +20,7 @@ def tick(raft: Raft) -> None:
     """Every election timeout: is a quorum there? Every heartbeat interval: tell everyone who leads."""
     raft.heartbeat_elapsed += 1
     raft.election_elapsed += 1
-    if raft.election_elapsed >= raft.config.election_ticks:
+    if raft.election_elapsed >= raft.election_ticks:
         raft.election_elapsed = 0
         if raft.config.check_quorum:
             _check_quorum(raft)

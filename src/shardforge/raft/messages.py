@@ -93,6 +93,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
     `term` 0 marks a local message. `index`/`log_term` name the entry before `entries`, the last entry of a
     candidate, or the index acknowledged. `sent_at` is the leader's own clock, echoed for its lease.
+    `longer_us` says by how much the promise that comes with that echo is longer than usual.
     """
 
     kind: MessageKind
@@ -110,6 +111,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
     vote: int = NO_NODE
     sent_at: int = 0
     responses: Sequence[Message] = ()
+    longer_us: int = 0
 
 
 LEADER_MESSAGES: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})

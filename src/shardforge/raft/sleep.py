@@ -10,7 +10,7 @@ from collections.abc import Collection
 
 from shardforge.raft.messages import NO_NODE, Message, MessageKind
 from shardforge.raft.progress import ProgressState
-from shardforge.raft.state import HURRIES, HURRY_TICKS, Raft, Role
+from shardforge.raft.state import HURRIES, Raft, Role
 
 
 def is_caught_up(raft: Raft, node: int) -> bool:
@@ -61,7 +61,7 @@ def wake_follower(raft: Raft, heard_us: int, silent_ticks: int) -> None:
     raft.promised_until_us = max(raft.promised_until_us, heard_us + raft.config.election_timeout_us)
     raft.election_elapsed, raft.hurries = silent_ticks, 0
     # It may have been woken by a candidate, against which it should not stand at once.
-    raft.randomized_election_ticks = max(raft.randomized_election_ticks, silent_ticks + 2 * HURRY_TICKS)
+    raft.randomized_election_ticks = max(raft.randomized_election_ticks, silent_ticks + 2 * raft.hurry_ticks)
 
 
 def place_in_line(raft: Raft, group: int) -> int:
@@ -72,4 +72,4 @@ def place_in_line(raft: Raft, group: int) -> int:
 
 def stand_in_line(raft: Raft, group: int) -> None:
     """Suspect the leader. The logs of a sleeping group are equal, so a fixed order can prevent split votes."""
-    raft.hurries, raft.stands_in = HURRIES, 1 + HURRY_TICKS * place_in_line(raft, group)
+    raft.hurries, raft.stands_in = HURRIES, 1 + raft.hurry_ticks * place_in_line(raft, group)

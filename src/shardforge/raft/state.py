@@ -17,6 +17,7 @@ from shardforge.raft import confchange
 from shardforge.raft.config import Config
 from shardforge.raft.log import RaftLog
 from shardforge.raft.messages import NO_NODE, HardState, Message, MessageKind
+from shardforge.raft.progress import Progress
 from shardforge.raft.readindex import ReadIndexQueue, ReadState
 from shardforge.raft.tracker import Tracker
 
@@ -35,6 +36,8 @@ class Role(enum.IntEnum):
 HURRIES: Final = 10
 HURRY_TICKS: Final = 4
 """The pause before a hurried campaign is drawn by lot from this many ticks, so that few nodes stand at once."""
+UNSENT_MAX: Final = 1024
+"""Answers wait for a disk that may hang for days. Beyond so many they are dropped, as the network might do."""
 
 
 class Raft:
@@ -49,8 +52,10 @@ class Raft:
         "hurries",
         "id",
         "lead",
+        "leaderless_ticks",
         "lease_given_up",
         "log",
+        "longer_us",
         "messages",
         "now_us",
         "pending_conf_index",
@@ -62,6 +67,7 @@ class Raft:
         "reads",
         "role",
         "stands_in",
+        "surroundings",
         "term",
         "tracker",
         "transferee",
@@ -74,6 +80,7 @@ class Raft:
         self.id = config.node_id
         self.random: Random = config.random
         self.now_us = config.now_us
+        self.surroundings = config.surroundings
         hard_state, conf_state = config.storage.initial_state()
         self.log = RaftLog(config.storage, config.applying_bytes_max)
         self.tracker = Tracker(config.inflight_messages_max, config.inflight_bytes_max)
@@ -95,6 +102,8 @@ class Raft:
         self.pending_reads: list[Message] = []
         """Reads that wait for the leader to commit an entry of its own term."""
         self.election_elapsed = 0
+        self.leaderless_ticks = 0
+        """For how long it has neither heard a leader nor led."""
         self.hurries = 0
         """How often it stands soon, because the connection to the leader's node has broken."""
         self.stands_in = 0
@@ -107,8 +116,11 @@ class Raft:
         self.lease_given_up = False
         """A transfer began in this term: the target may be elected before any promise ends."""
         self.promised_until_us = 0
+        self.longer_us = 0
+        """By how much its last promise was longer than usual."""
         if not self.is_alone:
-            self.promise()
+            self.promised_until_us = config.promised_until_us
+            self.promise(NO_NODE)
         self.become_follower(self.term, NO_NODE)
 
     @property
@@ -138,6 +150,16 @@ class Raft:
         """Whether an entry of the present term is committed: only then does the leader know what is."""
         return self.log.term(self.log.committed) == self.term
 
+    @property
+    def election_ticks(self) -> int:
+        """The election timeout, which is longer between far nodes."""
+        return self.surroundings.election_ticks(self.config.election_ticks)
+
+    @property
+    def hurry_ticks(self) -> int:
+        """`HURRY_TICKS`, and the time that a whole campaign takes between far nodes."""
+        return HURRY_TICKS + 2 * self.surroundings.round_trip_ticks
+
     # Changes of role.
 
     def reset(self, term: int) -> None:
@@ -151,7 +173,7 @@ class Raft:
         self.lease_given_up = False
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
-        ticks = self.config.election_ticks
+        ticks = self.election_ticks
         self.randomized_election_ticks = ticks + self.random.randrange(ticks)
         self.tracker.reset(self.log.last_index, self.id)
         self.pending_conf_index = 0
@@ -186,15 +208,24 @@ class Raft:
         """
         if self.role is Role.FOLLOWER and self.lead != NO_NODE:
             self.hurries = HURRIES
-            self.stands_in = 1 + self.random.randrange(HURRY_TICKS)
+            self.stands_in = 1 + self.random.randrange(self.hurry_ticks)
 
     # The lease, by the clock.
 
-    def promise(self) -> None:
-        """A leader was heard: help nobody else for one election timeout."""
+    def promise(self, leader: int) -> None:
+        """A leader was heard: help nobody else for one election timeout, or for longer if the leader is far."""
         timeout = self.config.election_timeout_us
         if timeout:
-            self.promised_until_us = self.now_us + timeout
+            until_us = self.now_us + timeout
+            self.longer_us = self.surroundings.lengthen(leader, until_us)
+            self.promised_until_us = max(self.promised_until_us, until_us + self.longer_us)
+
+    def take_promise(self, progress: Progress, sent_at: int, longer_us: int) -> None:
+        """A member has answered what this leader sent at that time. A longer promise counts as a later answer."""
+        if sent_at and longer_us:
+            sent_at += self.config.trusted_us(longer_us)
+        if sent_at > progress.lease_from:
+            progress.lease_from = sent_at
 
     @property
     def promised(self) -> bool:
@@ -220,7 +251,14 @@ class Raft:
 
     def respond_to_append(self, to: int, index: int, sent_at: int = 0) -> None:
         """Acknowledge the log up to `index`, once it is durable."""
-        self.after_append.append(Message(_APPEND_RESPONSE, to, self.id, self.term, index, sent_at=sent_at))
+        self.respond(
+            Message(_APPEND_RESPONSE, to, self.id, self.term, index, sent_at=sent_at, longer_us=self.longer_us)
+        )
+
+    def respond(self, answer: Message) -> None:
+        """Answer an append, once the log is durable."""
+        if len(self.after_append) < UNSENT_MAX:
+            self.after_append.append(answer)
 
     def acknowledge_own(self, index: int) -> None:
         """The leader's own acknowledgement; a later one replaces one that has not left."""

@@ -107,6 +107,8 @@ class Sessions:
         self.stale_reads: FollowerSessions | None = None
         self.refusal: Callable[[], str] = lambda: ""
         """Says why this node will not serve soon, if it knows that."""
+        self.sickness: Callable[[], str] = lambda: ""
+        """Says why clients are better off at another node, although this one serves them."""
         self.cancel_elsewhere: Callable[[int, bytes], None] = lambda process_id, secret: None
         """Passes a cancel request on to the node that has the session."""
         self.clock = clock
@@ -136,9 +138,9 @@ class Sessions:
         if served is not None:
             served.set_result(None)
 
-    def refuse_by(self, refusal: Callable[[], str]) -> None:
-        """Refuse new clients at once whenever `refusal` gives a reason."""
-        self.refusal = refusal
+    def refuse_by(self, refusal: Callable[[], str], sickness: Callable[[], str]) -> None:
+        """Refuse new clients at once whenever `refusal` gives a reason, and be unready while `sickness` does."""
+        self.refusal, self.sickness = refusal, sickness
 
     def _attach(self, instance: Instance) -> None:
         instance.interrupt_session = self.interrupt_session
@@ -147,7 +149,7 @@ class Sessions:
     @property
     def ready(self) -> bool:
         """Whether new clients should come here."""
-        return self.serves and not self.stopping
+        return self.serves and not self.stopping and not self.sickness()
 
     @property
     def serves(self) -> bool:

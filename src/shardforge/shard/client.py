@@ -431,7 +431,8 @@ class ShardClient:
             self.learn(location)
         for node in self._nodes():
             if node != self.host.node and node not in self._searches:
-                asked = self._searches[node] = self.network.call(node, LOCATE, b"", LOCATE_SECONDS)
+                seconds = LOCATE_SECONDS + self.host.surroundings.longer_us.get(node, 0) / 1e6
+                asked = self._searches[node] = self.network.call(node, LOCATE, b"", seconds)
                 asked.add_done_callback(partial(self._located, node))
 
     async def locate(self) -> None:

@@ -18,6 +18,7 @@ from shardforge.ids import NodeId
 from shardforge.raft.config import Config
 from shardforge.raft.messages import ConfState, Entry, EntryKind, HardState, Snapshot
 from shardforge.raft.rawnode import RawNode
+from shardforge.raft.surroundings import LONGER_US_MAX, Surroundings
 from shardforge.shard.command import Applied, applied_of, encode_applied
 from shardforge.shard.log import ShardLog
 from shardforge.storage import mvcc
@@ -93,6 +94,16 @@ class Timing(NamedTuple):
     def election_timeout_us(self) -> int:
         """How long a follower that heard the leader helps nobody else, on which the lease rests."""
         return self.tick_ms * self.election_ticks * 1000 // STRETCH
+
+    def longer_us(self, round_trip_ms: float) -> int:
+        """By how much a promise has to be longer, so that a lease lasts from one answer to the next."""
+        needed_us = round(1000 * (2 * round_trip_ms + self.tick_ms * self.heartbeat_ticks))
+        return min(max(0, needed_us - self.election_timeout_us), LONGER_US_MAX)
+
+    def round_trip_ticks(self, round_trip_ms: float) -> int:
+        """The ticks that campaigns allow for a round trip. The usual pauses are enough for two."""
+        ticks = int(min(round_trip_ms, LONGER_US_MAX / 1000) // self.tick_ms)
+        return ticks if ticks > 1 else 0
 
     @classmethod
     def of(cls, election_ms: int, heartbeat_ms: int) -> Timing:
@@ -209,8 +220,11 @@ def make_node(
     timing: Timing,
     randomness: random.Random,
     now_us: int,
+    surroundings: Surroundings,
+    *,
+    is_new: bool,
 ) -> RawNode:
-    """The voter that continues from what `reader` holds."""
+    """The voter that continues from what `reader` holds. One that `is_new` has never promised anything."""
     return RawNode(
         Config(
             node_id=node,
@@ -221,6 +235,8 @@ def make_node(
             heartbeat_ticks=timing.heartbeat_ticks,
             election_timeout_us=timing.election_timeout_us,
             now_us=now_us,
+            promised_until_us=0 if is_new else surroundings.promised_until_us,
+            surroundings=surroundings,
             inflight_bytes_max=INFLIGHT_BYTES_MAX,
             told_every_us=TOLD_EVERY_US,
         )

@@ -16,7 +16,9 @@ from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.raft.messages import HOST_MESSAGES
+from shardforge.raft.surroundings import LONGER_US_MAX, Surroundings
 from shardforge.scheduler.waiting import Signal, Tasks
+from shardforge.shard.clockwork import Clockwork
 from shardforge.shard.consensus import FIRST
 from shardforge.shard.descriptor import ShardDescriptor, tiles
 from shardforge.shard.detours import Detours
@@ -47,22 +49,12 @@ from shardforge.versions import VersionGate
 
 FilesOf = Callable[[ShardDescriptor], ShardFiles]
 
-EXPIRY_TICKS = 40
 DAMAGE_SECONDS = 5.0
 """How often a node without requests looks for damage, which the scrub or a compaction may have met."""
 RESIGN_SECONDS = 30.0
-HEARTBEATS_AT_ONCE = 2
-"""A node that leads nothing, or nothing that anybody asked for of late, looks at the clockwork once in so many
-heartbeats: wake-ups are what a node at rest costs, an election timeout is many more, and the lease still holds."""
 AT_REST_NS = 2_000_000_000
 MANY_REPLICAS = 16
 """Rounds over fewer replicas cost too little to be left out."""
-PATIENCE_MAX = 2.0
-"""A loop that is often late stretches its followers' election timeout, at most so many times."""
-LATE_MS = 5.0
-"""A pause of the loop, rather than the clock's grain."""
-TURNS = 2
-"""The iterations of the event loop after which all that has arrived has been read."""
 
 log = logging.getLogger("shardforge.shard")
 error_log = logging.getLogger("shardforge.error")
@@ -100,8 +92,6 @@ class Host:
         self.file_budget: FileBudget | None = None
         """None where replicas have no files."""
         self._file_pressure = Pressure.OK
-        self.lag_ms = 0.0
-        """The longest that the loop was late of late: a follower's patience has to bear it."""
         self._files_of = files_of
         self._on_failure = on_failure
         self._blocking = blocking
@@ -129,8 +119,10 @@ class Host:
         self._unwritten = 0
         self._unwritten_lull = Lull(longest_seconds=4 * LULL_SECONDS)  # in their sleep the sum can only fall
         self._replicas_lull = Lull(longest_seconds=DAMAGE_SECONDS)
-        self._timing = options.timing
-        self.sleep = Sleep(node, self.peers, clock, options.timing, self.find)
+        self.timing = options.timing
+        self.surroundings = Surroundings(clock.monotonic_ns() // 1000 + self.timing.election_timeout_us + LONGER_US_MAX)
+        self.sleep = Sleep(node, self.peers, clock, options.timing, self.surroundings, self.find)
+        self.clockwork = Clockwork(self, clock)
         passes = Passes(blocking)
         self.turns = Turns(clock, passes.run)
         self._with = ReplicaContext(
@@ -152,6 +144,7 @@ class Host:
             passes,
             self.turns,
             self.sleep,
+            self.surroundings,
         )
         network.on_lost(self._on_lost)
         States(network, self.find, self.snapshots)
@@ -316,13 +309,13 @@ class Host:
         """A value that stays the same while all of many data shards here sleep, on a disk with room; else None."""
         if len(self._replicas) < MANY_REPLICAS or self.lacks_space():
             return None
-        return None if len(self._awake()) > (META_SHARD in self._replicas) else self.sleep.changes
+        return None if len(self.awake()) > (META_SHARD in self._replicas) else self.sleep.changes
 
     @property
     def stillness(self) -> object:
         """As `slumber`, but only while nothing is read or locked here either, as the leases tell."""
         slumber = self.slumber
-        if slumber is None or self.sleep.lone or not self._at_rest():
+        if slumber is None or self.sleep.lone or not self.at_rest():
             return None
         return slumber, self.counters.entries, self.leases_asked
 
@@ -433,52 +426,23 @@ class Host:
         for replica in self.replicas:
             replica.start()
         self._started = True
-        _ = self._tasks.spawn(self._tick())
+        _ = self._tasks.spawn(self.clockwork.run())
         _ = self._tasks.spawn(self.scrub.run())
 
-    async def _tick(self) -> None:
-        """Tick all groups that are awake, several ticks at a time where that is enough.
-
-        A pause of the loop counts as what was slept for, not as many ticks; followers bear the lag of late.
-        """
-        owed = 0.0
-        ticks = beaten = 0
-        while True:
-            steps = self._steps()
-            seconds = self.pause(steps * self._timing.tick_ms / 1000)
-            before = self._clock.monotonic_ns()
-            await self._clock.sleep(seconds)
-            late_ms = self._late_ms(before, seconds)
-            if late_ms > LATE_MS:
-                for _ in range(TURNS):  # what arrived during a pause is heard before it counts as silence
-                    await self._clock.sleep(0)
-                late_ms = self._late_ms(before, seconds)
-            for _ in range(steps):
-                self.lag_ms = max(late_ms, self.lag_ms * 0.995)
-                patience = min(PATIENCE_MAX, 1 + self.lag_ms / self._timing.tick_ms / 4)
-                owed += 1 / patience
-                followers_too = owed >= 1
-                owed -= followers_too
-                self.sleep.tick_leaders()
-                if followers_too:
-                    self.sleep.tick_followers()
-                for replica in self._awake():
-                    if followers_too or replica.led_term:
-                        self._tick_one(replica)
-                ticks += 1
-                if ticks % EXPIRY_TICKS == 0:
-                    self._look_after_replicas()
-            if ticks - beaten >= self._timing.heartbeat_ticks:
-                beaten = ticks
-                self.sleep.beat(self._awake(), still=self.stillness is not None)
-
-    def _awake(self) -> list[Replica]:
+    def awake(self) -> list[Replica]:
+        """The replicas that do not sleep."""
         if self._ticked is None or self._ticked_at != self.sleep.changes:
             self._ticked = [replica for replica in self._replicas.values() if not replica.asleep]
             self._ticked_at = self.sleep.changes
         return self._ticked
 
-    def _look_after_replicas(self) -> None:
+    def take_longest_sync_ns(self) -> int:
+        """The longest sync of a log since the last call, also if it has not ended."""
+        longest_ns, self.counters.longest_sync_ns, now_ns = self.counters.longest_sync_ns, 0, self._clock.monotonic_ns()
+        return max([longest_ns, *(replica.sync_overdue_ns(now_ns) for replica in self.awake())])
+
+    def look_after_replicas(self) -> None:
+        """Let go of states that nobody pulls, and look for damage."""
         if not self._replicas_lull.skips(self._clock.monotonic_ns() / 1e9, None if self._told else self.stillness):
             for replica in list(self._replicas.values()):
                 replica.expire_pins()
@@ -507,31 +471,9 @@ class Host:
             self._resigned_at = now
             meta.resign()
 
-    @staticmethod
-    def _tick_one(replica: Replica) -> None:
-        try:
-            replica.tick()
-        except Exception as error:
-            log.exception("shard %d: a tick", replica.id)
-            replica.fail(error)
-
-    def _steps(self) -> int:
-        """Ticks until something may be due: one while a shard has no leader, else those of one heartbeat or several."""
-        replicas = self._awake()
-        calm = self.meta_leads and self.slumber is not None  # the winner of a hurried election still says `hurries`
-        if self.sleep.hurries or (not calm and any(replica.lead is None or replica.hurries for replica in replicas)):
-            return 1
-        leading = bool(self.sleep.led_since_us) or any(replica.lead == self.node for replica in replicas)
-        at_once = 1 if leading and not self._at_rest() else HEARTBEATS_AT_ONCE
-        return self._timing.heartbeat_ticks * at_once
-
-    def _at_rest(self) -> bool:
+    def at_rest(self) -> bool:
         """Whether for a while nothing was written here and no lease was asked for, as strong reads do."""
         return self._rest.seen(self._clock.monotonic_ns(), self.counters.entries, self.leases_asked)
-
-    def _late_ms(self, before_ns: int, seconds: float) -> float:
-        """The milliseconds by which a pause of `seconds`, begun at `before_ns`, ends late."""
-        return (self._clock.monotonic_ns() - before_ns) / 1e6 - seconds * 1000
 
     def _on_lost(self, node: NodeId) -> None:
         self.sleep.lose(node)

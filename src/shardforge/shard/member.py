@@ -53,6 +53,7 @@ class GroupMember(StateMachine, ABC):
         self._telling: asyncio.TimerHandle | None = None
         """When the others are told what is committed."""
         self._staging = SnapshotStager(descriptor.id, files, context.blocking, context.fetch)
+        is_new = not self._log.last_index
         state = found(self.engine, self._log, descriptor.voters)
         self.state = state
         members = membership_of(self.engine)
@@ -64,11 +65,17 @@ class GroupMember(StateMachine, ABC):
             context.options.timing,
             random.Random(context.randomness.getrandbits(64)),
             self._now_us(),
+            context.surroundings,
+            is_new=is_new,
         )
 
     @abstractmethod
     def _wake_pump(self) -> None:
         """See to it that what the core wants done is done soon."""
+
+    @abstractmethod
+    def _follow_core(self) -> None:
+        """Act on what a tick or a message has left for the pump."""
 
     @abstractmethod
     def _changed(self) -> None:
@@ -172,7 +179,7 @@ class GroupMember(StateMachine, ABC):
         node.tick()
         self._send_now()
         if node.has_ready():
-            self._wake_pump()
+            self._follow_core()
 
     def lose(self, node: NodeId) -> None:
         """The connection from a node has broken, as when its process has ended."""
@@ -200,7 +207,7 @@ class GroupMember(StateMachine, ABC):
         self._node.at(self._now_us()).step(message)
         self._send_now()
         if self._node.has_ready():
-            self._wake_pump()
+            self._follow_core()
 
     def _send_now(self) -> None:
         """Heartbeats and answers to them do not wait for the write that the pump may be waiting for."""
@@ -251,15 +258,17 @@ class GroupMember(StateMachine, ABC):
         """Let `to` lead: this leader, or the one that it knows, hands over when `to` has caught up."""
         self.rouse()
         self._node.at(self._now_us()).transfer_leader(to)
+        self._send_now()
         self._wake_pump()
 
     def resign(self) -> None:
-        """Let the voter with most of the log lead, if this one does."""
-        followers = self.followers()
+        """Let the voter with most of the log lead, if this one does. A sick one is the last choice."""
+        followers, sick = self.followers(), self._with.surroundings.sick
         voters = [node for node in self.members.voters if node != self._with.node]
         if self.is_leader and voters:
+            heir = max(voters, key=lambda node: (node not in sick, followers.get(NodeId(node), 0)))
             self.rouse()
-            self._node.at(self._now_us()).transfer_leader(max(voters, key=lambda node: followers.get(NodeId(node), 0)))
+            self._node.at(self._now_us()).transfer_leader(heir)
             self._send_now()
 
     def _apply_members(self, application: Application, entry: Entry) -> None:

@@ -85,7 +85,7 @@ class Proposals:
 
     def take(self, proposals: list[Proposal]) -> bool:
         """Let what `next` gave go into an entry. False: it was lost meanwhile."""
-        if not self.queued:
+        if not self.queued or self.queued[0] is not proposals[0]:
             return False
         del self.queued[: len(proposals)]
         return True

@@ -138,6 +138,13 @@ class Replica(GroupMember):
         if self._pump is _Pump.FREE:
             self._with.passes.wake(self)
 
+    def _follow_core(self) -> None:
+        # The pump may wait for a disk that hangs, and the clients of a former leader must not wait with it.
+        if self.led_term and not (self._node.is_leader and self._node.term == self.led_term):
+            self._end_serving()
+            self._changed()
+        self._wake_pump()
+
     def wake(self) -> None:
         """Wake the pump, which has something to do between two entries."""
         self._chores_due = True
@@ -262,7 +269,7 @@ class Replica(GroupMember):
             self._check_due = False
             await self.repair.write(partial(self._wait_for_engine, 0))
         if not self.repair.needs_log and (cut_to := self._flushing.take_cut()):
-            await self.room.found_for(lambda: self._blocking.run(lambda: self._log.truncate_prefix(cut_to)))
+            await self._writer.cut(cut_to)
         if self._record_due:
             await self.repair.write(lambda: self._blocking.run(self._record_members))
             self._record_due = False
@@ -298,6 +305,10 @@ class Replica(GroupMember):
             self._proposals.logged(index, Proposed(node.term, proposals))
             return
         # It does not lead, or hands over. Later commands may rest on these, so they are refused too.
+        self._refuse(proposals)
+
+    def _refuse(self, proposals: Sequence[Proposal] = ()) -> None:
+        """Refuse some proposals, and all that are queued."""
         for proposal in (*proposals, *self._proposals.take_all()):
             proposal.done(Outcome.REFUSED)
 
@@ -337,6 +348,10 @@ class Replica(GroupMember):
         """The sync that a pass has handed over has ended."""
         if self._pump is _Pump.WAITING:  # else it was killed, and its files may be another's
             self._pump, self._writer.error = _Pump.FREE, error
+
+    def sync_overdue_ns(self, now_ns: int) -> int:
+        """For how long the sync of its log has been overdue."""
+        return self._writer.overdue_ns(now_ns) if self.failure is None else 0
 
     def _stored(self, append: Message) -> None:
         self._writer.finish()
@@ -503,6 +518,7 @@ class Replica(GroupMember):
         """Leadership is lost: what is in the log may or may not be committed by the next leader."""
         self.led_term = 0
         self._proposals.lose(queued=False)
+        self._refuse()
         self._pins.close()
 
     # ---- the end of its service ------------------------------------------------------------------

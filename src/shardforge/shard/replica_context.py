@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock
+from shardforge.raft.surroundings import Surroundings
 from shardforge.shard.consensus import Timing
 from shardforge.shard.passes import Passes
 from shardforge.shard.peers import Peers
@@ -43,7 +44,7 @@ class ReplicaOptions(NamedTuple):
 class LogCounters:
     """The counters of the node's logs."""
 
-    __slots__ = ("appends", "bytes", "entries", "merges", "splits", "sync_ns", "syncs")
+    __slots__ = ("appends", "bytes", "entries", "longest_sync_ns", "merges", "splits", "sync_ns", "syncs")
 
     def __init__(self) -> None:
         self.appends = 0
@@ -53,6 +54,8 @@ class LogCounters:
         self.bytes = 0
         self.syncs = 0
         self.sync_ns = 0
+        self.longest_sync_ns = 0
+        """Of those that have ended since it was last taken, and beyond the time for its bytes."""
 
 
 class ReplicaContext(NamedTuple):
@@ -83,3 +86,4 @@ class ReplicaContext(NamedTuple):
     passes: Passes
     turns: Turns
     sleep: Sleep
+    surroundings: Surroundings

@@ -18,6 +18,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Clock
 from shardforge.raft import sleep as rules
 from shardforge.raft.messages import Message, MessageKind
+from shardforge.raft.surroundings import Surroundings
 from shardforge.shard.consensus import Timing
 from shardforge.shard.peers import Peers
 from shardforge.shard.wire import decode, encode
@@ -45,7 +46,9 @@ class _Link:
         self.named = b""
         """The list of a beat that names exactly these groups; empty after a change."""
         self.beat_us = 0
-        """When the newest beat arrived. At the leader: when the newest beat that has an echo was sent."""
+        """From when the usual promise counts. At the leader: when the newest beat that has an echo was sent."""
+        self.longer_us = 0
+        """At the leader: by how much the promise of that echo is longer."""
         self.silent_ticks = 0
         self.lost = False
         """Whether the followers suspect the leader's node."""
@@ -57,7 +60,13 @@ class Sleep:
     """Puts a node's replicas to sleep, keeps their leases and promises meanwhile, and wakes them."""
 
     def __init__(
-        self, node: NodeId, peers: Peers, clock: Clock, timing: Timing, find: Callable[[ShardId], GroupMember | None]
+        self,
+        node: NodeId,
+        peers: Peers,
+        clock: Clock,
+        timing: Timing,
+        surroundings: Surroundings,
+        find: Callable[[ShardId], GroupMember | None],
     ) -> None:
         self.led_since_us: dict[ShardId, int] = {}
         """When each sleeping leader fell asleep."""
@@ -69,6 +78,7 @@ class Sleep:
         self._peers = peers
         self._clock = clock
         self._timing = timing
+        self._surroundings = surroundings
         self._find = find
         self._run = clock.wall_us()
         """An echo for an earlier process of this node has a time of another clock, and other groups."""
@@ -104,8 +114,9 @@ class Sleep:
         member.asleep = False
         self.changes += 1
 
-    def _send(self, kind: MessageKind, to: int, run: int, sent_at: int, shards: bytes) -> None:
-        self._peers.add(META_SHARD, [Message(kind, to, self._node, index=run, context=shards, sent_at=sent_at)])
+    def _send(self, kind: MessageKind, to: int, run: int, sent_at: int, shards: bytes, longer_us: int = 0) -> None:
+        message = Message(kind, to, self._node, index=run, context=shards, sent_at=sent_at, longer_us=longer_us)
+        self._peers.add(META_SHARD, [message])
 
     # ---- as the leader's node --------------------------------------------------------------------
 
@@ -148,18 +159,20 @@ class Sleep:
         for shard in decode(echo.context, _REFUSED):  # first, so that the echo does not count for them
             if shard in link.members:
                 link.members[shard].rouse()
-        link.beat_us, link.silent_ticks = max(link.beat_us, echo.sent_at), 0
+        link.silent_ticks = 0
+        if echo.sent_at > link.beat_us:
+            link.beat_us, link.longer_us = echo.sent_at, echo.longer_us
 
     def extend_lease(self, member: GroupMember) -> None:
         """Count the echoes for a sleeping leader. Only the beats that were sent in its sleep have named it."""
         since_us = self.led_since_us[member.id]
         for node, known in member.raft.tracker.progress.items():
-            if node != self._node and (beat_us := self._followers[node].beat_us) > since_us:
-                known.lease_from = max(known.lease_from, beat_us)
+            if node != self._node and (link := self._followers[node]).beat_us > since_us:
+                member.raft.take_promise(known, link.beat_us, link.longer_us)
 
     def tick_leaders(self) -> None:
         """Wake the leaders that silent nodes leave without a quorum, so that they step down."""
-        timeout = self._timing.election_ticks
+        timeout = self._surroundings.election_ticks(self._timing.election_ticks)
         for link in list(self._followers.values()):
             link.silent_ticks += 1
             if link.silent_ticks % timeout == 0:
@@ -176,8 +189,10 @@ class Sleep:
         if beat.context != link.named:
             refused = encode(self._follow(beat, link))
             link.named = beat.context if refused == _NONE else b""
-        link.beat_us, link.silent_ticks = self._now_us(), 0
-        self._send(MessageKind.ECHO, beat.sender, beat.index, beat.sent_at, refused)
+        now_us = self._now_us()
+        longer_us = self._surroundings.lengthen(beat.sender, now_us + self._timing.election_timeout_us)
+        link.beat_us, link.silent_ticks = max(link.beat_us, now_us + longer_us), 0
+        self._send(MessageKind.ECHO, beat.sender, beat.index, beat.sent_at, refused, longer_us)
 
     def _follow(self, beat: Message, link: _Link) -> list[ShardId]:
         """Let only those followers of a node sleep that its beat names. Return the shards that cannot."""

@@ -11,7 +11,8 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import combinations
 from typing import Final
 
-from shardforge.cluster.links import PROBATION_ROUNDS_MAX, ROUND_SECONDS, Link
+from shardforge.cluster.links import ROUND_SECONDS, Link
+from shardforge.cluster.probation import PROBATION_ROUNDS_MAX
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.sim.cluster import SimNode

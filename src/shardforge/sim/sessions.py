@@ -45,9 +45,9 @@ class SimSessions:
         """Let the sessions of an incarnation begin."""
         self.connected.serve(instance)
 
-    def refuse_by(self, refusal: Callable[[], str]) -> None:
-        """Refuse new connections whenever `refusal` gives a reason."""
-        self.connected.refuse_by(refusal)
+    def refuse_by(self, refusal: Callable[[], str], sickness: Callable[[], str]) -> None:
+        """Refuse new connections whenever `refusal` gives a reason, and be unready while `sickness` does."""
+        self.connected.refuse_by(refusal, sickness)
 
     async def end_incarnation(self, reason: TransactionError) -> None:
         """End the sessions of the incarnation."""

@@ -6,8 +6,9 @@ from collections.abc import Collection
 from itertools import combinations, product
 
 from shardforge.cluster.exclusion import excluded_nodes
-from shardforge.cluster.links import CUT_ROUNDS, PROBATION_ROUNDS, RUNNING_ROUNDS, Connectivity, Link, LinkTable
+from shardforge.cluster.links import CUT_ROUNDS, RUNNING_ROUNDS, Connectivity, Link, LinkTable
 from shardforge.cluster.members import Member
+from shardforge.cluster.probation import PROBATION_ROUNDS
 from shardforge.cluster.status import NodeStatus, document
 
 FIVE = (1, 2, 3, 4, 5)

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from shardforge.cluster.goal import nodes_of, voters_of
 from shardforge.cluster.health import SILENT, GroupState, Health, Problems, ReplicaState
 from shardforge.cluster.leaders import Transfer
-from shardforge.cluster.links import Link, in_words
 from shardforge.cluster.liveness import Liveness, Sight
 from shardforge.cluster.members import (
     ACTIVE,
@@ -51,6 +50,7 @@ from shardforge.node.controller.replicas import ReplicaKeeper
 from shardforge.node.controller.shard_map import ShardMap
 from shardforge.node.controller.shard_moves import ShardMoves
 from shardforge.node.controller.splits import ShardSplitter
+from shardforge.node.controller.troubles import Troubles
 from shardforge.node.controller.version import VersionRaiser
 from shardforge.node.membership.rows import MemberRows
 from shardforge.node.reports import AddressBook, NodeReport
@@ -126,8 +126,7 @@ class ClusterController:
         self.liveness = Liveness(host.node, self.began, silent_after=SILENT_SECONDS, down_after=down_after)
         self._unheard: set[NodeId] = set()
         """The nodes that did not answer the last time."""
-        self._faults: dict[Link, bool] = {}
-        """The links of which the events have told."""
+        self._troubles = Troubles()
         self._repairs_told: dict[NodeId, list[str]] = {}
         self._roomless_told: set[NodeId] = set()
         self.events: deque[dict[str, object]] = deque(maxlen=EVENTS_MAX)
@@ -305,8 +304,9 @@ class ClusterController:
 
     def view(self) -> View:
         """The nodes as placement sees them now."""
-        excluded, use = self._peering.link_watch.verdict.excluded, self.usage.processes
-        return View(self.members, self.sight(), self._factor, self._full(), use, excluded, self.roomless())
+        excluded, use = self._peering.link_watch.set_aside, self.usage.processes
+        sight = self._troubles.for_placement(self.sight(), self.liveness.down_after)
+        return View(self.members, sight, self._factor, self._full(), use, excluded, self.roomless())
 
     def roomless(self) -> set[NodeId]:
         """The nodes whose limit of open files has no room for another replica."""
@@ -457,7 +457,7 @@ class ClusterController:
         """What a round depends on besides the time; None while anything is under way."""
         if self._host.slumber is None or self.history.moving() or self.history.transfers or self.map.busy:
             return None
-        return [essence(one) for one in told.values()], self.sight(), self.members, self._faults, self.config
+        return [essence(one) for one in told.values()], self.sight(), self.members, self._troubles, self.config
 
     async def _round(self) -> None:
         now, told, shards = self.now(), self._told(), self.map.shards
@@ -482,7 +482,7 @@ class ClusterController:
         known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard everybody yet
         due = known and self.usage.steady and (hurried or now - self._balanced_at > BALANCE_SECONDS)
         due |= len(shards) == 2  # the only data shard follows the controller at once
-        balancing = whole and due and not self._faults  # or data would move because of a cut, and back after it
+        balancing = whole and due and not self._troubles.links  # or data would move during a cut, and back after it
         if balancing:
             self._balanced_at = now
             self.history.keep(sights)
@@ -520,14 +520,12 @@ class ClusterController:
             self.moves.hand_over(transfer)
 
     def _look_at_links(self, now: float) -> None:
-        """Tell which links are cut or trusted again, and take no node behind a cut for lost."""
+        """Tell which links are cut and which nodes are sick, and take no node behind a cut for lost."""
         watch = self._peering.link_watch
-        before, self._faults = self._faults, watch.links.faults()
+        before, self._troubles = self._troubles, Troubles(watch.links.faults(), watch.health.sick)
         self.liveness.hear_of(watch.unreached, now)
-        for clause in in_words({link: cut for link, cut in self._faults.items() if cut and not before.get(link)}):
+        for clause in self._troubles.news_since(before):
             self.event(clause)
-        if before and not self._faults:
-            self.event("no link between running nodes is cut any more")
 
     def _look_after(self, sights: Iterable[ShardSight], told: Mapping[NodeId, NodeReport], now: float) -> None:
         """Find out which replicas do not work, and say so."""
@@ -572,8 +570,8 @@ class ClusterController:
 
     def _holdings(self) -> dict[NodeId, set[ShardId]]:
         """The shards that nodes which were asked lately, and this one, have replicas of."""
-        now = self.now()
-        asked = {node for node, at in self.heard_at.items() if now - at < 2 * ROUND_SECONDS}
+        now, slow = self.now(), self._troubles.slow_disks()  # an order to such a node would hold up the round
+        asked = {node for node, at in self.heard_at.items() if now - at < 2 * ROUND_SECONDS} - slow
         others = {
             node: {*(shard.shard for shard in report.shards), *report.damaged}
             for node, report in self.reports.items()

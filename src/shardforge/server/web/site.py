@@ -137,7 +137,8 @@ class Site:
         if self._sessions.ready:
             return web.Response(text="ready\n")
         why = "stops" if self._sessions.stopping else "reaches no majority of its cluster"
-        return web.Response(status=503, text=f"not ready: {self._sessions.refusal() or f'this node {why}'}\n")
+        known = self._sessions.refusal() or self._sessions.sickness()
+        return web.Response(status=503, text=f"not ready: {known or f'this node {why}'}\n")
 
     async def _scrape(self, request: web.Request) -> web.Response:
         accepted, names = request.headers.get("Accept", ""), request.query.getall("name[]", [])

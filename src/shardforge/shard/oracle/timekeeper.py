@@ -168,7 +168,8 @@ class Timekeeper:
         base_us = readings[here].low_us if is_right else _borrowed_base(right, state.time.base_us)
         self._judge(heard, base_us, others)
         heirs = [node for node in voters if node in readings and agree(readings[node], right)]
-        if not is_right and self._hand_over(state, [node for node in heirs if node not in self._authority.excluded]):
+        unfit = self._host.surroundings.sick.union(self._authority.excluded)
+        if not is_right and self._hand_over(state, [node for node in heirs if node not in unfit]):
             return HAND_OVER_SECONDS
         self._authority.set_time(state, base_us, borrowed=not is_right)
         return AGAIN_SECONDS if asking else ROUND_SECONDS

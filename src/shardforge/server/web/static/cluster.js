@@ -50,13 +50,14 @@ function newCard(node) {
 
 function showNode(card, node, status) {
   const short = node.disk === "low" || node.disk === "full";
-  card.className = `node ${node.alive && !node.excluded ? node.state : "down"}${short || node.clock_wrong ? " short" : ""}`;
+  card.className = `node ${node.alive && !node.excluded ? node.state : "down"}${short || node.clock_wrong || node.sick ? " short" : ""}`;
   const role = node.state === "draining" ? "leaves" : node.serving ? "controller" : node.observer ? "observer" : "up";
-  setText($(".state", card), node.excluded ? "excluded" : node.alive ? role : "does not answer");
+  setText($(".state", card), node.excluded ? "excluded" : node.sick ? "sick" : node.alive ? role : "does not answer");
   const facts = [
     node.address,
     node.version && `release ${node.version}`,
     node.locality,
+    node.sickness,
     node.machine !== node.id && `a process of node ${node.machine}`,
     node.alive && node.disk && `${bytes(node.disk_free_bytes)} free`,
     node.alive && node.clock_wrong && `wrong clock, by ${(node.clock_offset_us / 1e6).toFixed(1)} s`,

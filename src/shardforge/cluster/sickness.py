@@ -1,0 +1,156 @@
+"""Finds the nodes that are sick: they run and answer, but are much slower than the majority (docs/design/sickness.md).
+
+Each node compares its own vitals with the majority's, and tells the others of its symptom. From all symptoms, every
+node then works out the same few nodes that are sick. So no controller is needed, which may be the sick one.
+PURE: rounds are counted, and no clock is read.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection, Mapping
+from typing import Final, NamedTuple
+
+import msgspec
+
+from shardforge.cluster.probation import Probation
+from shardforge.cluster.vitals import Vitals, Weights, of_majority
+from shardforge.ids import NodeId
+
+WORSE: Final = 4
+"""A vital is much worse than the majority's if it is more than so many times as high."""
+CONFIRMING_ROUNDS: Final = 3
+"""When all nodes slow down at once, the vitals of the others arrive within so many rounds."""
+LAGS: Final = 5
+"""A sync or a probe waits for event loops about so many times."""
+SYNC_MS: Final = 100
+PAUSE_MS: Final = 10
+CORE_WAIT_MS: Final = 400
+ROUND_TRIP_MS: Final = 40
+"""Below these four limits a vital is harmless, however much better the others are."""
+SUSPECT_TRIP_MS: Final = ROUND_TRIP_MS // 4
+
+
+class Cause(enum.StrEnum):
+    """Why a node is sick, the gravest first. The values are those of the status and of the metric."""
+
+    DISK = "disk"
+    PAUSES = "pauses"
+    PROCESSOR = "processor"
+    LOSS = "loss"
+    DELAY = "delay"
+
+
+_WORDS: Final = {
+    Cause.DISK: "its disk takes {} ms for a sync",
+    Cause.PAUSES: "its process stands still so often that messages wait for {} ms",
+    Cause.PROCESSOR: "it waits for a core for {} ms of each second",
+    Cause.LOSS: "its links lose packets or stall, so a round trip takes {} ms",
+    Cause.DELAY: "it is far from the others, and a round trip takes {} ms",
+}
+
+
+class Symptom(msgspec.Struct, frozen=True, array_like=True):
+    """What a node has found wrong with itself."""
+
+    cause: Cause
+    milliseconds: int
+    is_over: bool = False
+    """Whether it has gone, and the node is on probation."""
+
+    @property
+    def words(self) -> str:
+        """The cause as a clause."""
+        if self.is_over:
+            return f"it has recovered ({self.cause}), and has to stay well for a while"
+        return _WORDS[self.cause].format(self.milliseconds)
+
+
+class Condition(NamedTuple):
+    """One node that runs, as it has last reported."""
+
+    vitals: Vitals
+    symptom: Symptom | None = None
+
+
+def usual_vitals(conditions: Mapping[NodeId, Condition], weights: Weights) -> Vitals | None:
+    """For each vital, the level that a majority does not exceed. None unless a majority runs."""
+    rows = {node: msgspec.structs.astuple(one.vitals) for node, one in conditions.items()}
+    levels = []
+    for place in range(len(Vitals.__struct_fields__)):
+        level = of_majority({node: row[place] for node, row in rows.items()}, weights)
+        if level is None:
+            return None
+        levels.append(round(level))
+    return Vitals(*levels)
+
+
+def symptom_of(own: Vitals, usual: Vitals) -> Symptom | None:
+    """The gravest way in which a node is much worse than the majority. Its own work is never one."""
+    if _stands_out(own.sync, usual.sync, SYNC_MS + LAGS * own.lag):
+        return Symptom(Cause.DISK, own.sync)
+    if _stands_out(own.pause, usual.pause, PAUSE_MS):
+        return Symptom(Cause.PAUSES, own.pause)
+    # The busiest node of an overloaded cluster waits for its core too. But it gets more of it than the others.
+    if _stands_out(own.core_wait, usual.core_wait, CORE_WAIT_MS) and own.work <= usual.work:
+        return Symptom(Cause.PROCESSOR, own.core_wait)
+    if _has_slow_links(own, usual, ROUND_TRIP_MS):
+        return Symptom(Cause.DELAY if 2 * own.quickest_trip > own.round_trip else Cause.LOSS, own.round_trip)
+    return None
+
+
+def _stands_out(own: int, usual: int, harmless: int) -> bool:
+    return own > harmless and own > WORSE * usual
+
+
+def _has_slow_links(own: Vitals, usual: Vitals, harmless: int) -> bool:
+    return _stands_out(own.round_trip, usual.round_trip, harmless + LAGS * max(own.lag, usual.lag))
+
+
+class Diagnosis:
+    """One node's own symptom, from round to round."""
+
+    def __init__(self) -> None:
+        self.symptom: Symptom | None = None
+        self._bad_rounds = 0
+        self._probation = Probation()
+
+    def end_round(self, found: Symptom | None) -> None:
+        """Take what `symptom_of` has found in this round."""
+        probation = self._probation
+        self._bad_rounds = 0 if found is None else self._bad_rounds + 1
+        if self._bad_rounds < CONFIRMING_ROUNDS:
+            probation.note_good_round()
+            lasts = self.symptom is not None and probation.lasts
+            self.symptom = msgspec.structs.replace(self.symptom, is_over=True) if self.symptom and lasts else None
+            return
+        if self.symptom is None:
+            probation.begin()
+        probation.note_bad_round()
+        self.symptom = found
+
+
+def sick_nodes(
+    conditions: Mapping[NodeId, Condition], weights: Weights, excluded: Collection[NodeId]
+) -> dict[NodeId, Symptom]:
+    """The nodes that must lead nothing. A majority runs without them, so not every symptom may count."""
+    able = (conditions.keys() & weights.keys()).difference(excluded)
+    spare = sum(weights[node] for node in able) - sum(weights.values()) // 2
+    symptoms = {node: symptom for node in able if (symptom := conditions[node].symptom) is not None}
+    sick = {}
+    for node in sorted(symptoms, key=lambda one: (symptoms[one].is_over, list(Cause).index(symptoms[one].cause), one)):
+        if weights[node] < spare:
+            spare -= weights[node]
+            sick[node] = symptoms[node]
+    return sick
+
+
+def badly_linked(conditions: Mapping[NodeId, Condition], weights: Weights) -> frozenset[NodeId]:
+    """The nodes that are the likely cause when one of their links is cut, because their other links are bad too."""
+    usual = usual_vitals(conditions, weights)
+    return frozenset(
+        node
+        for node, (vitals, symptom) in conditions.items()
+        if (symptom is not None and symptom.cause in (Cause.LOSS, Cause.DELAY))
+        or (usual is not None and _has_slow_links(vitals, usual, SUSPECT_TRIP_MS))
+    )

@@ -1,0 +1,119 @@
+"""Measures a node's vitals, and acts on who is sick (docs/design/sickness.md). `LinkWatch` drives it."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+from math import lcm
+from typing import Final
+
+from shardforge.cluster.sickness import (
+    ROUND_TRIP_MS,
+    Condition,
+    Diagnosis,
+    Symptom,
+    badly_linked,
+    sick_nodes,
+    symptom_of,
+    usual_vitals,
+)
+from shardforge.cluster.vitals import Chart, Nap, Vitals, Weights
+from shardforge.ids import NodeId
+from shardforge.node.reports import AddressBook
+from shardforge.shard.services import ShardServices
+from shardforge.versions import ClusterVersion
+
+NAP_SECONDS: Final = (0.03, 0.22)
+GOLDEN_RATIO: Final = 0.618034
+"""It makes the naps uneven. Even ones could keep in step with a limit of processor time, and never meet it."""
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class SickWatch:
+    """One node's vitals and symptom, and the sick nodes as it sees them."""
+
+    def __init__(self, services: ShardServices, book: Callable[[], AddressBook]) -> None:
+        self.vitals = Vitals()
+        self.sick: dict[NodeId, Symptom] = {}
+        self.has_slow_link = False
+        """Whether a probe has taken long of late, so that further ones are worth their cost."""
+        self._services = services
+        self._host = services.host
+        self._clock = services.clock
+        self._book = book
+        self._chart = Chart(self._host.node)
+        self._diagnosis = Diagnosis()
+        self._phase = 0.0
+
+    @property
+    def condition(self) -> Condition:
+        """What this node tells the others of itself."""
+        return Condition(self.vitals, self._diagnosis.symptom)
+
+    def sickness(self) -> str:
+        """Why this node is sick. Empty if it is not."""
+        symptom = self.sick.get(self._host.node)
+        return "" if symptom is None else f"this node is sick: {symptom.words}"
+
+    def badly_linked(self, others: Mapping[NodeId, Condition]) -> frozenset[NodeId]:
+        """The nodes that should be excluded rather than others."""
+        return badly_linked({**others, self._host.node: self.condition}, self._weights())
+
+    # ---- measuring -------------------------------------------------------------------------------
+
+    async def nap(self, seconds_max: float) -> None:
+        """Sleep for a part of the round, and note how late that ends. A node at rest sleeps through the round."""
+        self._phase = (self._phase + GOLDEN_RATIO) % 1
+        seconds = NAP_SECONDS[0] + self._phase * (NAP_SECONDS[1] - NAP_SECONDS[0])
+        if (
+            seconds + NAP_SECONDS[0] > seconds_max
+            or self._host.stillness is not None
+            or self._services.client.is_alone()
+        ):
+            seconds = seconds_max
+        before = self._times()
+        await self._clock.sleep(seconds)
+        passed, ran, waited, work = ((now - then) / 1e6 for now, then in zip(self._times(), before, strict=True))
+        self._chart.note_nap(Nap(1000 * seconds, max(0.0, passed - 1000 * seconds), ran, waited, work))
+
+    def _times(self) -> tuple[int, ...]:
+        return self._clock.monotonic_ns(), *self._clock.busy_ns(), self._clock.process_ns()
+
+    def note_trip(self, node: NodeId, taken_ns: int) -> None:
+        """A probe was answered."""
+        self._chart.note_trip(node, taken_ns / 1e6)
+        self.has_slow_link = self.has_slow_link or taken_ns > ROUND_TRIP_MS * 1e6
+
+    # ---- judging ---------------------------------------------------------------------------------
+
+    def end_round(self, others: Mapping[NodeId, Condition], excluded: Collection[NodeId]) -> None:
+        """Make this node's vitals, and compare them with those of the others that run."""
+        host, chart, weights = self._host, self._chart, self._weights()
+        chart.end_round(host.take_longest_sync_ns() / 1e6, set(self._services.nodes()))
+        self.vitals, self.has_slow_link = chart.vitals(weights), chart.slowest_trip() > ROUND_TRIP_MS
+        if not host.gate.allows(ClusterVersion.V0_5):  # an earlier controller would give the shards back at once
+            return
+        self._allow_for_distances(weights)
+        usual = usual_vitals({**others, host.node: self.condition}, weights)
+        self._diagnosis.end_round(None if usual is None else symptom_of(self.vitals, usual))
+        before, self.sick = self.sickness(), sick_nodes({**others, host.node: self.condition}, weights, excluded)
+        host.surroundings.sick = frozenset(self.sick)
+        if bool(before) != bool(self.sickness()):
+            log.warning("%s", self.sickness() or "this node is well again")
+
+    def _allow_for_distances(self, weights: Weights) -> None:
+        """Let leases and elections follow the round trips."""
+        surroundings, timing, trips = self._host.surroundings, self._host.timing, self._chart.round_trips()
+        surroundings.longer_us = {node: timing.longer_us(taken) for node, taken in trips.items()}
+        surroundings.round_trip_ticks = timing.round_trip_ticks(self._chart.to_majority(trips, weights))
+
+    def _weights(self) -> Weights:
+        book = self._book()
+        machines = {
+            node: book.machines.get(node, node) for node in self._services.nodes() if node not in book.observers
+        }
+        processes = Counter(machines.values())
+        whole = lcm(*processes.values())
+        return {node: whole // processes[machine] for node, machine in machines.items()}
