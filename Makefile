@@ -25,7 +25,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak clock-soak fuzz docs reference proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak combination-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
 
 run: $(PLAIN)/.runs  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	@SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} exec $(START) start
@@ -142,8 +142,9 @@ bench-applications: $(READY) $(RUNS)/.ready  ## Wagtail, Synapse, Prefect and Da
 kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.kill --kills 200
 
-chaos-soak: $(READY) $(RUNS)/.ready  ## random kills, pauses, cuts and restarts of real nodes under load; about 25 minutes
+chaos-soak: $(READY) $(RUNS)/.ready  ## random kills, pauses, cuts, ailments and restarts of real nodes under load; about 30 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.chaos --nodes 5 --rounds 100
+	E2E_PROXIES=1 $(RUNS)/bin/python -m tests.e2e.harnesses.chaos --nodes 3 --rounds 10 --only links
 
 spread-soak: $(READY) $(RUNS)/.ready  ## two million rows on three nodes, then two join, and nodes are killed while shards move; at most half an hour
 	timeout 1800 $(RUNS)/bin/python -m tests.e2e.harnesses.spread --kills 2
@@ -180,6 +181,10 @@ cut-soak: $(READY)  ## simulated clusters that must make progress while single l
 	$(BIN)/shardforge sim --cuts --runs 100 --minutes 0.5 --workload bank --nodes 3
 	$(BIN)/shardforge sim --cuts --runs 200 --minutes 0.5 --workload append --nodes 5
 	$(BIN)/shardforge sim --cuts --runs 100 --minutes 0.5 --workload register --nodes 6 --observers 1
+
+sick-soak: $(READY)  ## simulated clusters that must make progress while nodes are sick
+	$(BIN)/shardforge sim --sick --runs 100 --minutes 0.5 --workload bank --nodes 3
+	$(BIN)/shardforge sim --sick --runs 50 --minutes 0.5 --workload append --nodes 5
 
 clock-soak: $(READY) $(TESTED)/.ready  ## a thousand seeds with clocks that jump
 	CLOCK_SEEDS=1000 $(PYTEST) tests/sim/test_clocks.py -k clocks_jump_and

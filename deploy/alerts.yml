@@ -16,11 +16,17 @@ groups:
         annotations:
           summary: 'No node of {{ or $labels.job "ShardForge" }} answers.'
       - alert: ShardForgeNodeNotReady
-        expr: shardforge_ready == 0
+        expr: shardforge_ready == 0 unless ignoring (cause) shardforge_sick == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} runs, but reaches no majority of its cluster, or is excluded."
+      - alert: ShardForgeNodeSick
+        # A node that relapses again and again is well for moments in between.
+        expr: avg_over_time(shardforge_sick[2m]) > 0.5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is much slower than the other nodes, and leads no shards. The cause: {{ $labels.cause }}."
       - alert: ShardForgeLinkCut
         expr: shardforge_link_cut == 1
         for: 30s

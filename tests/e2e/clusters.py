@@ -52,7 +52,7 @@ class ClusterProcesses:
         if self.nodes:
             joins = ("--join", next(iter(self.nodes.values())).advertised)
         server = ServerProcess(self.folder / f"n{number}", settings=self.settings, arguments=(*joins, *arguments))
-        server.prepare = self.prepare
+        server.prepare, server.forks = self.prepare, "LD_PRELOAD" not in self.settings
         if self._network is not None:
             self._network.place(number, server)
         server.start()

@@ -2,12 +2,13 @@
 
 `Namespaces` gives each node a network of its own on a bridge, which needs root; a cut is a wrong hardware address, so
 that packets vanish without a word. `Proxies`, for everybody else, puts a TCP proxy before each node, which the others
-dial; a cut drops the bytes. It reads from a connection's opening who dials.
+dial; a cut drops the bytes. It reads from a connection's opening who dials. Only proxies can make links slow.
 """
 
 from __future__ import annotations
 
 import os
+import random
 import shutil
 import socket
 import subprocess
@@ -15,6 +16,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from queue import SimpleQueue
 from typing import Protocol
 
 import psycopg
@@ -25,6 +27,7 @@ from tests.e2e.servers import ServerProcess
 
 NOWHERE = "02:00:00:00:00:99"
 PATIENCE_SECONDS = 30.0
+RETRANSMISSION_SECONDS = 0.2
 
 
 class Network(Protocol):
@@ -135,7 +138,11 @@ class Proxies:
     """Nodes behind proxies."""
 
     def __init__(self) -> None:
-        self._cuts: set[frozenset[int]] = set()
+        self.delays: dict[int, float] = {}
+        """The seconds that each node's links take, each way."""
+        self.losses: dict[int, float] = {}
+        """The share of their writes that stall a connection, as a lost packet does."""
+        self.cuts: set[frozenset[int]] = set()
         self._relays: list[socket.socket] = []
 
     def place(self, number: int, server: ServerProcess) -> None:
@@ -158,16 +165,18 @@ class Proxies:
             except OSError:
                 near.close()
                 continue
-            pair = _Pair(near, far, number, self._cuts)
+            pair = _Pair(near, far, number, self)
             threading.Thread(target=pair.run, daemon=True).start()
 
     def cut_off(self, number: int, others: set[int]) -> None:
         """Drop what passes between them from now on."""
-        self._cuts |= {frozenset((number, other)) for other in others}
+        self.cuts |= {frozenset((number, other)) for other in others}
 
     def heal(self) -> None:
-        """Drop nothing any more; connections that lost something have ended."""
-        self._cuts.clear()
+        """Drop and delay nothing any more; connections that lost something have ended."""
+        self.cuts.clear()
+        self.delays.clear()
+        self.losses.clear()
 
     def close(self) -> None:
         """Accept nothing any more."""
@@ -180,11 +189,12 @@ class Proxies:
 class _Pair:
     """A connection to `number`, and who dialled it, once that is known."""
 
-    def __init__(self, near: socket.socket, far: socket.socket, number: int, cuts: set[frozenset[int]]) -> None:
+    def __init__(self, near: socket.socket, far: socket.socket, number: int, proxies: Proxies) -> None:
         self._near = near
         self._far = far
         self._number = number
-        self._cuts = cuts
+        self._proxies = proxies
+        self._random = random.Random(number)
         self._opening = b""
         self._dialler: int | None = None
         self._lossy = False
@@ -198,26 +208,50 @@ class _Pair:
             back.join()
 
     def _pass(self, source: socket.socket, to: socket.socket) -> None:
+        pieces: SimpleQueue[tuple[float, bytes]] = SimpleQueue()
+        sender = threading.Thread(target=_send_when_due, args=(pieces, to), daemon=True)
+        sender.start()
+        due = 0.0
         with suppress(OSError):
             while data := source.recv(1 << 16):
                 if source is self._near and self._dialler is None:
                     self._read(data)
-                cut = frozenset((self._number, self._dialler or 0)) in self._cuts
+                cut = frozenset((self._number, self._dialler or 0)) in self._proxies.cuts
                 self._lossy |= cut
                 if cut:
                     continue
                 if self._lossy:
                     break
-                to.sendall(data)
+                due = self._due_after(due)
+                pieces.put((due, data))
+        pieces.put((0.0, b""))
+        sender.join()
         for end in (source, to):
             with suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)
+
+    def _due_after(self, last: float) -> float:
+        """When the next piece arrives. One that waits behind another is not lost by itself."""
+        if not self._dialler:  # a command, or a node that joins
+            return 0.0
+        ends, proxies = (self._number, self._dialler), self._proxies
+        due, pause = time.monotonic() + max(proxies.delays.get(end, 0.0) for end in ends), RETRANSMISSION_SECONDS
+        while due > last and self._random.random() < max(proxies.losses.get(end, 0.0) for end in ends):
+            due, pause = due + pause, 2 * pause
+        return max(due, last)
 
     def _read(self, data: bytes) -> None:
         """Magic, a byte about TLS, and the dialling node's hello."""
         self._opening += data
         for _, payload in FrameReader().feed(self._opening[codec.OPENING_BYTES :])[:1]:
             self._dialler = codec.read_hello(payload).node
+
+
+def _send_when_due(pieces: SimpleQueue[tuple[float, bytes]], to: socket.socket) -> None:
+    with suppress(OSError):  # the other direction notices it too, and ends the connection
+        while (piece := pieces.get())[1]:
+            time.sleep(max(0.0, piece[0] - time.monotonic()))
+            to.sendall(piece[1])
 
 
 @contextmanager

@@ -1,6 +1,6 @@
-"""The simulator's workloads run on every node while real nodes are killed, paused and cut off.
+"""The simulator's workloads run on every node while real nodes are killed, paused, cut off and made sick.
 
-`make chaos-soak` does the same for a quarter of an hour.
+`make chaos-soak` does the same for half an hour.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from tests.e2e.partitions import partitionable
 pytestmark = pytest.mark.e2e
 
 
-KINDS = ("kill the controller", "cut the controller", "pause", "split")
+KINDS = ("kill the controller", "cut the controller", "pause", "split", "hang the disk of the controller")
 
 
 @pytest.mark.slow
 def test_nothing_is_wrong_while_nodes_are_disturbed(tmp_path: Path) -> None:
     with partitionable() as network:
-        run(tmp_path, network, nodes=3, rounds=4, seed=1, only=KINDS)
+        run(tmp_path, network, nodes=3, rounds=len(KINDS), seed=1, only=KINDS)

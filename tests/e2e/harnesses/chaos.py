@@ -1,9 +1,10 @@
-"""Random disturbances of real processes under load: kills, pauses, cuts, restarts; replicas are compared after each.
+"""Random disturbances of real processes under load: kills, pauses, cuts, ailments, restarts.
 
     python -m tests.e2e.harnesses.chaos [--nodes 5] [--rounds 50] [--seed 1] [--only kill,pause,cut]
 
-Every node has clients of the simulator's workloads (`workloads`), whose checkers judge the histories. The summary tells
-what the clients of the other nodes felt when one node was disturbed: their pauses, and their errors.
+Every node has clients of the simulator's workloads (`workloads`), whose checkers judge the histories. Replicas are
+compared after each round. The summary tells what the clients of the other nodes felt when one node was disturbed: their
+pauses, and their errors.
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from statistics import median
 
+from tests.e2e.ailments import Disks, throttled
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.harnesses.workloads import Workloads
-from tests.e2e.partitions import Network, partitionable
+from tests.e2e.partitions import Network, Proxies, partitionable
 
 SETTINGS = {
     "SHARDFORGE_SECURITY_AUTHENTICATION": "trust",
@@ -36,6 +38,8 @@ SETTINGS = {
 """Logs so short that a node which was away needs a snapshot; spare nodes soon take the place of a silent one."""
 PAUSE_SECONDS = (0.1, 6.0)
 """The longer ones let a node be declared dead."""
+SICK_SECONDS = (2.0, 10.0)
+"""The shorter ones end about when the node is found to be sick."""
 HISTORY_ROUNDS = 10
 """Histories are judged after so many rounds and begin anew, since the checkers' work grows faster than they do."""
 SPLITTING_SECONDS = (0.3, 1.5)
@@ -45,7 +49,8 @@ SPLITTING_SECONDS = (0.3, 1.5)
 class Chaos:
     """What can be done to a cluster; each ends with everything running and reachable again."""
 
-    def __init__(self, cluster: ClusterProcesses, network: Network, choice: random.Random) -> None:
+    def __init__(self, cluster: ClusterProcesses, network: Network, disks: Disks, choice: random.Random) -> None:
+        self._disks = disks
         self._cluster = cluster
         self._network = network
         self._random = choice
@@ -70,7 +75,17 @@ class Chaos:
             "split a shard and kill the controller": lambda: self._split([self._cluster.controller()]),
             "split a shard and kill any node": lambda: self._split([self._any()]),
             "split a shard and kill all nodes": lambda: self._split(self._all),
+            "hang the disk of the controller": lambda: self._hang(self._cluster.controller()),
+            "hang the disk of any node": lambda: self._hang(self._any()),
+            "throttle the controller": lambda: self._throttle(self._cluster.controller()),
+            "throttle any node": lambda: self._throttle(self._any()),
         }
+        if isinstance(network, Proxies):
+            self.kinds |= {
+                "delay the links of any node": lambda: self._spoil(network.delays, [self._any()], 0.1),
+                "delay the links of all nodes": lambda: self._spoil(network.delays, self._all, 0.2),
+                "stall the links of any node": lambda: self._spoil(network.losses, [self._any()], 0.2),
+            }
 
     @property
     def _all(self) -> list[int]:
@@ -109,6 +124,23 @@ class Chaos:
         for number in self._all:
             self._network.cut_off(number, {other for other in self._all if other > number})
         self._while()
+        self._network.heal()
+
+    def _while_sick(self, numbers: list[int]) -> None:
+        self.disturbed.update(numbers)
+        time.sleep(self._random.uniform(*SICK_SECONDS))
+
+    def _hang(self, number: int) -> None:
+        with self._disks.hung(self._cluster.nodes[number]):
+            self._while_sick([number])
+
+    def _throttle(self, number: int) -> None:
+        with throttled(self._cluster.nodes[number]):
+            self._while_sick([number])
+
+    def _spoil(self, links: dict[int, float], numbers: list[int], value: float) -> None:
+        links.update(dict.fromkeys(numbers, value))
+        self._while_sick(numbers)
         self._network.heal()
 
     def _restart(self, number: int) -> None:
@@ -213,11 +245,12 @@ def run(folder: Path, network: Network, *, nodes: int, rounds: int, seed: int, o
 
     Raises: AssertionError when anything is wrong.
     """
-    cluster = ClusterProcesses(folder, settings=SETTINGS, network=network)
+    disks = Disks(folder)
+    cluster = ClusterProcesses(folder, settings=SETTINGS | disks.settings, network=network)
     choice = random.Random(seed)
     try:
         cluster.grow(nodes)
-        chaos = Chaos(cluster, network, choice)
+        chaos = Chaos(cluster, network, disks, choice)
         words = [only[number % len(only)] for number in range(rounds)]
         kinds = [choice.choice(sorted(kind for kind in chaos.kinds if word in kind)) for word in words]
         asyncio.run(_rounds(cluster, chaos, kinds, choice))

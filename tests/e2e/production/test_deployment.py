@@ -57,6 +57,8 @@ SCENES = [
     ({'up{instance="a"}': "1+0x40", 'up{instance="b"}': "0+0x40"}, {"NodeDown"}),
     ({'up{instance="a"}': "0+0x40", 'up{instance="b"}': "0+0x40"}, {"NodeDown", "AllNodesDown"}),
     ({'up{instance="a"}': "1 1 stale"}, {"AllNodesDown"}),
+    ({"shardforge_ready": "0+0x40", 'shardforge_sick{cause="disk"}': "1+0x40"}, {"NodeSick", "Unavailable"}),
+    ({"shardforge_ready": "0+0x40", 'shardforge_sick{cause="disk"}': "0+0x40"}, {"NodeNotReady", "Unavailable"}),
     ({"shardforge_slot_active": "1+0x40", BEHIND: "5+0x40", REMAINING: "9000+0x40"}, set()),
     (
         {"shardforge_slot_active": "0+0x40", BEHIND: "4000+60x40", REMAINING: "80000-60x40"},

@@ -1,0 +1,71 @@
+"""Real nodes that are sick: the others go on, and everything that an operator looks at names the cause."""
+
+from __future__ import annotations
+
+import shutil
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from bench.servers import free_port
+from tests.e2e.ailments import Disks
+from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.commands import command_at
+from tests.e2e.partitions import Proxies
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+
+def page(port: int, path: str) -> tuple[int, str]:
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as answer:
+            return answer.status, answer.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+
+
+@pytest.mark.skipif(shutil.which("cc") is None, reason="it takes a C compiler")
+def test_a_controller_whose_disk_hangs_hands_over_and_is_named(tmp_path: Path) -> None:
+    disks, ports = Disks(tmp_path), {number: free_port() for number in (1, 2, 3)}
+    cluster = ClusterProcesses(tmp_path, settings=disks.settings)
+    try:
+        for port in ports.values():
+            cluster.add("--metrics-port", str(port))
+        sick = cluster.until(lambda status: status["health"] == "healthy")["serving_node"]
+        well = cluster.nodes[sick % 3 + 1]
+        with well.connect() as client:
+            client.execute("CREATE TABLE t (id int PRIMARY KEY)")
+            with disks.hung(cluster.nodes[sick]):
+                client.execute("INSERT INTO t VALUES (1)")
+                status = cluster.until(lambda status: status["serving_node"] not in (None, sick))
+                assert {node["id"]: node["sick"] for node in status["nodes"] if node["sick"]} == {sick: "disk"}
+                assert f"node {sick} is sick (its disk takes " in command_at(well, "cluster", "status").stdout
+                code, text = page(ports[sick], "/readyz")
+                assert (code, text.startswith("not ready: this node is sick: its disk")) == (503, True)
+                assert 'shardforge_sick{cause="disk"} 1.0' in page(ports[sick], "/metrics")[1]
+            cluster.until(lambda status: status["health"] == "healthy")
+            assert client.execute("SELECT id FROM t").fetchall() == [(1,)]
+        cluster.verify()
+    finally:
+        cluster.kill()
+
+
+def test_a_cluster_works_with_200_ms_between_its_nodes(tmp_path: Path) -> None:
+    proxies = Proxies()
+    cluster = ClusterProcesses(tmp_path, network=proxies)
+    try:
+        cluster.grow(3)
+        controller = cluster.controller()
+        with cluster.nodes[controller % 3 + 1].connect() as client:
+            proxies.delays.update(dict.fromkeys(cluster.nodes, 0.2))
+            client.execute("CREATE TABLE t (id int PRIMARY KEY)")
+            client.execute("INSERT INTO t VALUES (1)")
+            assert not any(node["sick"] for node in cluster.settle()["nodes"])
+            cluster.nodes[controller].kill()
+            client.execute("INSERT INTO t VALUES (2)")
+            assert client.execute("SELECT count(*) FROM t").fetchall() == [(2,)]
+    finally:
+        cluster.kill()
+        proxies.close()
