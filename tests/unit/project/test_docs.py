@@ -14,7 +14,7 @@ import typer
 from docs.site import reference
 from shardforge import __version__
 from shardforge.cli.main import app
-from shardforge.cluster import links
+from shardforge.cluster import links, probation, sickness
 from shardforge.config import Config, entries, load
 from shardforge.config.sections import SYSTEM
 from shardforge.node import lifecycle
@@ -293,8 +293,13 @@ QUOTED = [
     ("clusters.md", "57P01. | {:g} s,", authority.LEASE_SECONDS + lifecycle.CUT_OFF_TICKS * lifecycle.TICK_SECONDS),
     ("clusters.md", "40001. | {:g} s |", reclaim.ANSWER_SECONDS),
     ("clusters.md", "57P03. | {:g} s |", client.UNREACHABLE_SECONDS),
-    ("clusters.md", "link has worked for {:g} s", links.PROBATION_ROUNDS * links.ROUND_SECONDS),
-    ("clusters.md", "doubles up to {:g} s", links.PROBATION_ROUNDS_MAX * links.ROUND_SECONDS),
+    ("clusters.md", "link has worked for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
+    ("clusters.md", "doubles up to {:g} s", probation.PROBATION_ROUNDS_MAX * links.ROUND_SECONDS),
+    ("clusters.md", "has been well for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
+    ("clusters.md", "take more than {} ms", sickness.SYNC_MS),
+    ("clusters.md", "round trip of more than {} ms", sickness.ROUND_TRIP_MS),
+    ("design/sickness.md", "explains | {} ms |", sickness.PAUSE_MS),
+    ("design/sickness.md", "| {} ms a second |", sickness.CORE_WAIT_MS),
     ("design/transactions.md", "each page of {:,} locks", KEYS_A_PAGE),
     ("design/writes.md", "{:,} writes in one shard", commit.LARGE),
 ]
