@@ -97,7 +97,7 @@ class View:
     ) -> None:
         """`full`: nodes whose disks are: they get nothing more, and lead nothing that another can lead.
 
-        `excluded`: nodes behind cut links. They get nothing either, and hand over their shards by themselves.
+        `excluded`: nodes that are sick, or behind cut links. They get nothing either, and hand over their shards by themselves.
         `roomless`: nodes that can open no more files. They get no new replica, and lead as before.
         """
         members = list(members)
@@ -253,8 +253,8 @@ def choose(
 ) -> list[NodeId]:
     """The best nodes of other machines, best first: least crowded, then least full, then the lowest id.
 
-    A node that holds the shard already is preferred to one as little crowded; one that does not hold it, and is silent
-    or has no room, comes last.
+    A node that holds the shard already is preferred to one as little crowded; one that does not hold it, and is silent,
+    sick or has no room, comes last.
     """
     chosen = list(taken)
     machines = {view.machine_of(node) for node in taken}
@@ -262,7 +262,7 @@ def choose(
 
     def preference(node: NodeId) -> tuple[bool, Crowding, bool, int, NodeId]:
         holds = node in holders
-        hopeless = not holds and (node not in view.sight.alive or node in view.roomless)
+        hopeless = not holds and (node not in view.sight.alive or node in view.roomless | view.excluded)
         return hopeless, view.crowd(node, chosen), not holds, held.get(node, 0), node
 
     while left and len(chosen) < len(taken) + count:

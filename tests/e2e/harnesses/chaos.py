@@ -24,6 +24,7 @@ from statistics import median
 
 from tests.e2e.ailments import Disks, throttled
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.harnesses.clones import clone_beside, clone_in_its_pause
 from tests.e2e.harnesses.workloads import Workloads
 from tests.e2e.partitions import Network, Proxies, partitionable
 
@@ -79,6 +80,9 @@ class Chaos:
             "hang the disk of any node": lambda: self._hang(self._any()),
             "throttle the controller": lambda: self._throttle(self._cluster.controller()),
             "throttle any node": lambda: self._throttle(self._any()),
+            "clone the controller": lambda: clone_beside(self._cluster, self._cluster.controller()),
+            "clone any node": lambda: clone_beside(self._cluster, self._any()),
+            "clone a node that stands still": lambda: self._supersede(self._any()),
         }
         if isinstance(network, Proxies):
             self.kinds |= {
@@ -142,6 +146,10 @@ class Chaos:
         links.update(dict.fromkeys(numbers, value))
         self._while_sick(numbers)
         self._network.heal()
+
+    def _supersede(self, number: int) -> None:
+        self.disturbed.add(number)
+        clone_in_its_pause(self._cluster, number)
 
     def _restart(self, number: int) -> None:
         self.disturbed.add(number)

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from shardforge.raft.messages import NO_NODE, Message, MessageKind
 from shardforge.raft.state import Raft
+from shardforge.raft.surroundings import LONGER_US_MAX
 
 _REQUESTS: Final = frozenset((MessageKind.VOTE, MessageKind.PRE_VOTE))
 _ANSWERS: Final = frozenset((MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE))
@@ -46,5 +47,4 @@ def has_reached(raft: Raft, floor: Floor) -> bool:
 def renew_promise(raft: Raft, now_us: int) -> None:
     """Help nobody to an election for a while, as after a start. A leader's lease may rest on the original's word."""
     if not raft.is_alone:
-        raft.now_us = now_us
-        raft.promise()
+        raft.promised_until_us = now_us + raft.config.election_timeout_us + LONGER_US_MAX
