@@ -10,7 +10,10 @@ import json
 import subprocess
 import sys
 import tarfile
+import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -88,6 +91,25 @@ def _answer(connection: psycopg.Connection[tuple[object, ...]], question: str) -
     assert result is not None
     rows = [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
     return [[None if value is None else value.decode() for value in row] for row in rows]
+
+
+@contextmanager
+def recording(release: Path, settings: dict[str, str]) -> Iterator[tuple[ServerProcess, Path, ExitStack]]:
+    """A running node, a place for its backups, and a stack for connections that stay open until the node is killed.
+
+    Afterwards the release's folder gets the data directory, the backups, and the moment of the kill.
+    """
+    with tempfile.TemporaryDirectory() as folder:
+        server, backups = ServerProcess(Path(folder), settings=settings), Path(folder, "backups")
+        server.start()
+        with ExitStack() as kept_open:
+            try:
+                yield server, backups, kept_open
+            finally:
+                server.kill()
+        (release / "killed_at_us").write_text(f"{time.time_ns() // 1000}\n", encoding="ascii")
+        pack(server.data, release / "data.tar.xz")
+        pack(backups, release / "backups.tar.xz")
 
 
 def pack(folder: Path, archive: Path) -> None:

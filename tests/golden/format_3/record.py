@@ -9,45 +9,33 @@ shards already. The backup's place holds a full backup from before the stop, and
 
 from __future__ import annotations
 
-import tempfile
-import time
-from pathlib import Path
+from contextlib import closing
 
-from tests.e2e.servers import ServerProcess
 from tests.golden.format_2.record import SETTINGS, load
-from tests.golden.releases import FORMAT_2, FORMAT_3, command, pack, record_answers, run_file
+from tests.golden.releases import FORMAT_2, FORMAT_3, command, record_answers, recording, run_file
 
 
 def main() -> None:
     """Make the four files."""
-    with tempfile.TemporaryDirectory() as folder:
-        server, backups = ServerProcess(Path(folder), settings=SETTINGS), Path(folder, "backups")
+    with recording(FORMAT_3, SETTINGS) as (server, backups, kept_open):
+        run_file(server, FORMAT_2 / "made.sql")
+        load(server, range(1, 1001))
+        run_file(server, FORMAT_3 / "made.sql")
+        command(server, "backup", "create", str(backups))
+        server.stop()
         server.start()
-        try:
-            run_file(server, FORMAT_2 / "made.sql")
-            load(server, range(1, 1001))
-            run_file(server, FORMAT_3 / "made.sql")
-            command(server, "backup", "create", str(backups))
-            server.stop()
-            server.start()
-            load(server, range(1001, 2501))
-            command(server, "shard", "split", "--shard", "2")
-            run_file(server, FORMAT_2 / "changed.sql")
-            run_file(server, FORMAT_3 / "changed.sql")
-            command(server, "backup", "create", str(backups))
-            with server.connect() as connection:
-                record_answers(connection, FORMAT_3)
-            unfinished = server.connect(autocommit=False)
-            unfinished.execute("INSERT INTO outbox VALUES (9, 'never committed')")
-            unfinished.execute("UPDATE account SET balance = -1")
-            unfinished.execute("UPDATE loaded SET body = upper(body) WHERE id <= 1500")
-            unfinished.execute("DELETE FROM docs")
-        finally:
-            server.kill()
-        unfinished.close()
-        (FORMAT_3 / "killed_at_us").write_text(f"{time.time_ns() // 1000}\n", encoding="ascii")
-        pack(server.data, FORMAT_3 / "data.tar.xz")
-        pack(backups, FORMAT_3 / "backups.tar.xz")
+        load(server, range(1001, 2501))
+        command(server, "shard", "split", "--shard", "2")
+        run_file(server, FORMAT_2 / "changed.sql")
+        run_file(server, FORMAT_3 / "changed.sql")
+        command(server, "backup", "create", str(backups))
+        with server.connect() as connection:
+            record_answers(connection, FORMAT_3)
+        unfinished = kept_open.enter_context(closing(server.connect(autocommit=False)))
+        unfinished.execute("INSERT INTO outbox VALUES (9, 'never committed')")
+        unfinished.execute("UPDATE account SET balance = -1")
+        unfinished.execute("UPDATE loaded SET body = upper(body) WHERE id <= 1500")
+        unfinished.execute("DELETE FROM docs")
 
 
 if __name__ == "__main__":

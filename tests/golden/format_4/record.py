@@ -10,15 +10,12 @@ The backup's place holds a full backup from before the stop, and an incremental 
 
 from __future__ import annotations
 
-import tempfile
-import time
-from pathlib import Path
+from contextlib import closing
 
 import psycopg
 
-from tests.e2e.servers import ServerProcess
 from tests.golden.format_2.record import SETTINGS, load
-from tests.golden.releases import FORMAT_2, FORMAT_3, FORMAT_4, command, pack, record_answers, run_file
+from tests.golden.releases import FORMAT_2, FORMAT_3, FORMAT_4, command, record_answers, recording, run_file
 
 FEW_LOCKS = {"SHARDFORGE_SQL_TRANSACTION_ROW_LOCKS": "200"}
 
@@ -40,35 +37,26 @@ def _begin_large_transaction(connection: psycopg.Connection[tuple[object, ...]])
 
 def main() -> None:
     """Make the four files."""
-    with tempfile.TemporaryDirectory() as folder:
-        server, backups = ServerProcess(Path(folder), settings=SETTINGS | FEW_LOCKS), Path(folder, "backups")
+    with recording(FORMAT_4, SETTINGS | FEW_LOCKS) as (server, backups, kept_open):
+        run_file(server, FORMAT_2 / "made.sql")
+        load(server, range(1, 1001))
+        run_file(server, FORMAT_3 / "made.sql")
+        run_file(server, FORMAT_4 / "made.sql")
+        command(server, "backup", "create", str(backups))
+        server.stop()
         server.start()
-        try:
-            run_file(server, FORMAT_2 / "made.sql")
-            load(server, range(1, 1001))
-            run_file(server, FORMAT_3 / "made.sql")
-            run_file(server, FORMAT_4 / "made.sql")
+        load(server, range(1001, 2501))
+        command(server, "shard", "split", "--shard", "2")
+        for release in (FORMAT_2, FORMAT_3, FORMAT_4):
+            run_file(server, release / "changed.sql")
+        run_file(server, FORMAT_4 / "english.sql", "english")
+        with server.connect() as connection:
+            _change_alone(connection, 1)
             command(server, "backup", "create", str(backups))
-            server.stop()
-            server.start()
-            load(server, range(1001, 2501))
-            command(server, "shard", "split", "--shard", "2")
-            for release in (FORMAT_2, FORMAT_3, FORMAT_4):
-                run_file(server, release / "changed.sql")
-            run_file(server, FORMAT_4 / "english.sql", "english")
-            with server.connect() as connection:
-                _change_alone(connection, 1)
-                command(server, "backup", "create", str(backups))
-                record_answers(connection, FORMAT_4)
-                unfinished = server.connect(autocommit=False)
-                _begin_large_transaction(unfinished)
-                _change_alone(connection, 0)  # the earlier receipts are spent by now, and the backup must stay true
-        finally:
-            server.kill()
-        unfinished.close()
-        (FORMAT_4 / "killed_at_us").write_text(f"{time.time_ns() // 1000}\n", encoding="ascii")
-        pack(server.data, FORMAT_4 / "data.tar.xz")
-        pack(backups, FORMAT_4 / "backups.tar.xz")
+            record_answers(connection, FORMAT_4)
+            unfinished = kept_open.enter_context(closing(server.connect(autocommit=False)))
+            _begin_large_transaction(unfinished)
+            _change_alone(connection, 0)  # the earlier receipts are spent by now, and the backup must stay true
 
 
 if __name__ == "__main__":
