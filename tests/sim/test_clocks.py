@@ -105,7 +105,7 @@ async def elections(cluster: Cluster) -> None:
     assert lead_us(cluster) > 10 * SECOND
     await rows.check(everyone[-1])
     local = LocalCluster(cluster[1].instance)
-    await create(local, archive, every_change=True)
+    await create(local, archive)
     for number, moment in list(enumerate(rows.moments, 1))[-2:]:
         name = f"then{number}"
         found = await restore(

@@ -3,6 +3,7 @@
     place     a folder or an object store, and all reading and writing of it
     archive   the chain of backups in a place, and their files
     blocks    pairs of the store as bytes: compressed, with a checksum, encrypted if asked
+    ownership the cluster that may write to a place
     creation  makes one backup, or one at intervals
     state     combines several backups into the state at one moment
     recovery  restores such a state into a cluster
@@ -13,4 +14,5 @@
 
 These modules run in the process that makes the backup, not in a node. `Cluster` is the interface through which they
 call a node. `local` implements it there, and `plan` decides there what is restored, and under which name.
+`planning` does that for single tables, and `borrowing` holds the living objects that restored ones use.
 """

@@ -1,6 +1,7 @@
 """The layout of a backup place: a header, and a folder for each backup, whose manifest is written last.
 
     shardforge-backup.json              the format's number, the place's id, whether all else is encrypted
+    cluster-000001                      the cluster that may write there (`ownership`)
     20261218T140307.123456Z/started     of a backup that is not finished: what it needs to go on
     20261218T140307.123456Z/000001.sfb  its files (`blocks`)
     20261218T140307.123456Z/manifest    the backup: `Backup`, as JSON
@@ -81,7 +82,10 @@ class Started(msgspec.Struct, frozen=True):
     process: int = 0
     """The id of the process that makes the backup."""
     timeline: tuple[Segment, ...] = ()
-    """As in `Backup`."""
+    cluster: str = ""
+    """These two are as in `Backup`."""
+    keep_seconds: float = 0.0
+    """For how long the cluster is to keep every change afterwards, whoever finishes the backup."""
 
 
 class File(msgspec.Struct, frozen=True):
@@ -110,6 +114,8 @@ class Backup(msgspec.Struct, frozen=True):
     seconds: float = 0.0
     timeline: tuple[Segment, ...] = ()
     """The segments that date the timestamps from `since` to `until`."""
+    cluster: str = ""
+    """The id of the cluster; empty if the command or the node was of an earlier release."""
 
     @property
     def time_us(self) -> int:
@@ -231,7 +237,7 @@ class Archive:
         if file in self._known:
             return self._known[file]
         name = file[0]
-        found = await self._document(name, Backup)
+        found = await self.document(name, Backup)
         if isinstance(found, Backup):
             if not (
                 0 < found.until < 2**57 and found.id == id_of(found.until) and name.endswith(f"{found.id}/manifest")
@@ -250,16 +256,17 @@ class Archive:
         found = {}
         for folder, files in sorted(folders.items()):
             if "manifest" not in files:
-                started = await self._document(f"{folder}/started", Started)
+                started = await self.document(f"{folder}/started", Started)
                 found[folder] = started if isinstance(started, Started) else None
         return found
 
-    async def write(self, name: str, document: Started | Backup) -> None:
-        """Write a backup's `started` or `manifest`."""
+    async def write(self, name: str, document: msgspec.Struct, *, once: bool = False) -> None:
+        """Write a document, such as a manifest. `once`: leave one of that name as it is."""
         data = msgspec.json.format(msgspec.json.encode(document))
-        await self.place.put(name, self.codec.seal(data, name) if self.header.encrypted else data)
+        put = self.place.put_new if once else self.place.put
+        await put(name, self.codec.seal(data, name) if self.header.encrypted else data)
 
-    async def _document(self, name: str, kind: type[S]) -> S | str | None:
+    async def document(self, name: str, kind: type[S]) -> S | str | None:
         """The document, or why it cannot be read; None if there is none."""
         try:
             data = await self.place.get(name)
@@ -325,13 +332,12 @@ def timeline_of(backups: Sequence[Backup]) -> Timeline:
 def moments(backups: Sequence[Backup]) -> Iterator[tuple[Timestamp, Timestamp]]:
     """The spans of timestamps that can be restored, each one in them; one with two equal ends is a single moment."""
     first = last = Timestamp(0)
-    for backup in backups:
-        if last and backup.since <= last:
-            last = backup.until
-            continue
-        if last:
-            yield first, last
-        first = last = backup.until
+    for backup in sorted(backups, key=lambda backup: backup.since):
+        if backup.since > last:
+            if last:
+                yield first, last
+            first = backup.since
+        last = max(last, backup.until)
     if last:
         yield first, last
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
 from shardforge.backup.plan import Selection
 from shardforge.ids import Timestamp
@@ -22,6 +23,7 @@ PROTECTION_SECONDS = 900.0
 """How long old versions are kept for a backup that is not heard of."""
 DELETIONS_SECONDS = 35 * 86400.0
 """How long deleted keys are remembered for the next backup."""
+NO_TIMESTAMP = Timestamp(0)
 PAGE_BYTES = 1 << 20
 """A page ends with the pair that reaches this."""
 
@@ -29,6 +31,26 @@ PAGE_BYTES = 1 << 20
 def full_protection(place: str) -> str:
     """The name under which is kept what has changed since the last full backup at a place."""
     return f"{place}=full"
+
+
+def newest_protection(place: str) -> str:
+    """The name under which the cluster notes its newest backup at a place, before the place has it."""
+    return f"{place}=newest"
+
+
+def renewed(name: str, since: Timestamp, old: ProtectedTimestamp, new: ProtectedTimestamp) -> ProtectedTimestamp:
+    """The protection that `Cluster.keep` leaves where there was one. It gives up no version that a place still lacks.
+
+    Several commands may work at one place, and end in any order. So the one that asks may not know what is kept.
+    """
+    if name.endswith(newest_protection("")):
+        return replace(new, timestamp=max(old.timestamp, new.timestamp))
+    if re.search("[+=]", name) or not old.versions:
+        return new
+    if not new.versions:
+        return old
+    timestamp = new.timestamp if since <= old.timestamp else min(old.timestamp, new.timestamp)
+    return replace(max(old, new, key=lambda row: row.expires_us), timestamp=timestamp)
 
 
 class PlaceState(NamedTuple):
@@ -46,9 +68,10 @@ def backups_in(protected: Mapping[str, ProtectedTimestamp], timeline: Timeline) 
     found = []
     for place in sorted({re.split("[+=]", name)[0] for name in protected if not name.startswith(OF_SLOT)}):
         last, full = protected.get(place), protected.get(full_protection(place))
-        times = [0 if one is None else timeline.time_of(one.timestamp) for one in (last, full)]
+        rows = (last, protected.get(newest_protection(place)), full)
+        times = [0 if one is None else timeline.time_of(one.timestamp) for one in rows]
         running = sum(name.startswith(f"{place}+") for name in protected)
-        found.append(PlaceState(place, times[0], times[1], running, last is not None and last.versions))
+        found.append(PlaceState(place, max(times), times[2], running, last is not None and last.versions))
     return found
 
 
@@ -57,13 +80,19 @@ class Held(msgspec.Struct, frozen=True):
 
     timestamp: Timestamp
     last: Timestamp
-    """The last backup that this cluster made at the same place, if what has changed since is known; else 0."""
+    """The backup of this cluster at the same place since which it knows what has changed; 0: none."""
     full: Timestamp
     """The same timestamp for the last full backup."""
     size_bytes: int
     """About how much the cluster holds, each row once."""
     timeline: tuple[Segment, ...] = ()
     """The segments that date the three timestamps, and all between them."""
+    cluster: str = ""
+    """The cluster's id. A node of release 0.4.0 tells neither this nor the next two."""
+    newest: Timestamp = Timestamp(0)
+    """No backup of this cluster at the place is later."""
+    keep_seconds: float = 0.0
+    """For how long it still keeps every change since `last`; 0: it does not keep them."""
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -97,8 +126,13 @@ class Cluster(Protocol):
         """Keep old versions from now on, under a name: the place's, and what is behind a `+`."""
         ...
 
-    async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
-        """Keep the versions from a timestamp on for longer, or only what is deleted (`versions` False)."""
+    async def keep(
+        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
+    ) -> None:
+        """Keep the versions from a timestamp on for longer, or only what is deleted (`versions` False).
+
+        Under a place's name, `since` says from when on the place has every change. See `renewed`.
+        """
         ...
 
     async def release(self, name: str) -> None:

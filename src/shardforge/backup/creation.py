@@ -4,6 +4,9 @@
 
 Whoever comes after an interrupted one finds `started` and the finished files, and goes on behind the last of them, at
 the same moment; unless the cluster has given up what it kept for it. Then its files are removed, and another begins.
+
+No backup costs a moment. While the cluster keeps every change for a place, each backup there carries them. Only one of
+`backup run` lets the cluster give them up, and only as far as the place has them without a gap.
 """
 
 from __future__ import annotations
@@ -20,10 +23,19 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from shardforge import __version__
-from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, chain, id_of
+from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, chain, id_of, moments
 from shardforge.backup.blocks import FileWriter
-from shardforge.backup.cluster import DELETIONS_SECONDS, PROTECTION_SECONDS, Cluster, Held, Page, full_protection
+from shardforge.backup.cluster import (
+    DELETIONS_SECONDS,
+    PROTECTION_SECONDS,
+    Cluster,
+    Held,
+    Page,
+    full_protection,
+    newest_protection,
+)
 from shardforge.backup.gauge import Gauge, Progress, silent
+from shardforge.backup.ownership import admit, check_claim
 from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
@@ -61,34 +73,43 @@ async def create(
     archive: Archive,
     *,
     full: bool = False,
-    every_change: bool = False,
+    take_over: bool = False,
     keep_seconds: float = 0.0,
     progress: Progress = silent,
 ) -> Backup:
     """Make a backup of this moment; of what changed since the last one, if that is known and not `full`.
 
-    `every_change`: bring each version since then, so that any moment can be restored. `keep_seconds`: for so long the
-    cluster keeps them for the next backup, which then can do the same.
+    `keep_seconds`: for so long the cluster keeps every change, so that the next backup lets any moment be restored.
+    `take_over`: the place may be another cluster's. Without it, that raises ForeignPlaceError.
     """
     name = archive.header.place
     if name in _making:
         raise QueryError("this process is making a backup there", "55006")
     _making.add(name)
     try:
-        return await _make(cluster, archive, full, every_change, keep_seconds, progress)
+        return await _make(cluster, archive, full or take_over, take_over, keep_seconds, progress)
     finally:
         _making.discard(name)
 
 
 async def _make(
-    cluster: Cluster, archive: Archive, full: bool, every_change: bool, keep_seconds: float, progress: Progress
+    cluster: Cluster, archive: Archive, full: bool, take_over: bool, keep_seconds: float, progress: Progress
 ) -> Backup:
     began = time.monotonic()
     name = archive.header.place
-    place = await _unfinished(cluster, archive)
+    hold = f"{name}+{archive.token()}"  # its own: an attempt that was given up may still be heard of
+    backups = await archive.backups()
+    held, has_changes = await _hold(cluster, hold, wants_changes=bool(keep_seconds))
+    try:
+        claim = await admit(archive, backups, held, take_over=take_over)
+        place = await _unfinished(cluster, archive, held, resumes=not take_over)
+    except QueryError:
+        await patient(lambda: cluster.release(hold))
+        raise
     if place is None:
-        place = await _begin(cluster, archive, full=full, every_change=every_change)
+        place = await _begin(archive, hold, held, keep_seconds or held.keep_seconds, full=full, has_changes=has_changes)
     else:
+        await patient(lambda: cluster.release(hold))
         await _sign(archive, place, os.getpid())
     started = place.started
     renewing = asyncio.ensure_future(_renew_protection(cluster, started))
@@ -100,6 +121,7 @@ async def _make(
     finally:
         renewing.cancel()
     await _check_stored(archive, place)
+    await check_claim(archive, claim, held.cluster)
     until = started.wanted.until
     backup = Backup(
         FORMAT,
@@ -110,15 +132,33 @@ async def _make(
         __version__,
         round(time.monotonic() - began, 3),
         started.timeline,
+        held.cluster,
     )
+    if held.cluster:
+        await patient(lambda: cluster.keep(newest_protection(name), until, DELETIONS_SECONDS, versions=False))
     await archive.write(f"{place.id}/manifest", backup)
-    if backup.full:
-        await patient(lambda: cluster.keep(full_protection(name), until, DELETIONS_SECONDS, versions=False))
-    seconds = keep_seconds or DELETIONS_SECONDS
-    await patient(lambda: cluster.keep(name, until, seconds, versions=bool(keep_seconds)))
+    await _keep_for_next(cluster, archive, backup, keep_seconds, held.keep_seconds or started.keep_seconds)
     await patient(lambda: cluster.release(started.hold))
     await archive.discard([f"{place.id}/started"])
     return backup
+
+
+async def _keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own: float, left: float) -> None:
+    """Let the cluster keep what the next backup needs: every change for `own` seconds, or for those `left` to another.
+
+    Raises: StorageError 55006 if the backup cannot be restored. The cluster then keeps what it has kept.
+    """
+    name, until, backups = archive.header.place, backup.until, await archive.backups()
+    if backup.id not in {one.id for one in backups}:
+        message = f"backup {backup.base}, which this one continues, was removed or damaged meanwhile"
+        raise StorageError(message, "55006", hint="Make the backup again.")
+    if backup.full:
+        await patient(lambda: cluster.keep(full_protection(name), until, DELETIONS_SECONDS, versions=False))
+    # `backup run` has had to wait for another's backup, so it gets all the time that was left when that began.
+    # That backup releases nothing: a copy of a place has the same name, and `run` may be writing to the original.
+    since = next(first for first, last in moments(backups) if first <= until <= last) if own else until
+    seconds = own or left
+    await patient(lambda: cluster.keep(name, until, seconds or DELETIONS_SECONDS, versions=bool(seconds), since=since))
 
 
 async def _sign(archive: Archive, place: _Place, process: int) -> None:
@@ -136,8 +176,11 @@ async def _sign(archive: Archive, place: _Place, process: int) -> None:
         writing.cancel()
 
 
-async def _unfinished(cluster: Cluster, archive: Archive) -> _Place | None:
-    """The backup that was interrupted, if its moment can still be read. Raises QueryError 55006 while it is made."""
+async def _unfinished(cluster: Cluster, archive: Archive, held: Held, *, resumes: bool) -> _Place | None:
+    """The cluster's backup that was interrupted, if it `resumes` one and its moment can still be read.
+
+    Raises QueryError 55006 while it is made.
+    """
     found = None
     now = time.time_ns() // 1000
     for name, started in (await archive.unfinished()).items():
@@ -151,7 +194,9 @@ async def _unfinished(cluster: Cluster, archive: Archive) -> _Place | None:
         sizes = await archive.place.names(name)
         if f"{name}/manifest" in sizes:
             continue  # its process has finished it since the first listing
-        resumed = None if found or started is None else await _resumed(cluster, archive, name, started, sizes)
+        resumed = None
+        if resumes and not found and started is not None and _is_own(started.cluster, held):
+            resumed = await _resumed(cluster, archive, name, started, sizes)
         if resumed is None:
             await archive.discard(sorted(sizes))
         found = found or resumed
@@ -226,35 +271,62 @@ async def _held_from(cluster: Cluster, hold: str, since: Timestamp) -> bool:
     return True
 
 
-async def _begin(cluster: Cluster, archive: Archive, *, full: bool, every_change: bool) -> _Place:
-    hold = f"{archive.header.place}+{archive.token()}"  # its own: an attempt that was given up may still be heard of
-    backups = await archive.backups()
-    held = await patient(lambda: cluster.hold(hold))
-    since = until = held.timestamp
-    if (
-        every_change
-        and held.last in {backup.until for backup in backups}
-        and await _held_from(cluster, hold, held.last)
-    ):
-        since = held.last
-    base = None if full else _base(backups, held)
+async def _hold(cluster: Cluster, hold: str, *, wants_changes: bool) -> tuple[Held, bool]:
+    """Protect the present, and every change since `Held.last` if the cluster has them; whether it has."""
+    while True:
+        held = await patient(lambda: cluster.hold(hold))
+        if held.last and (wants_changes or held.keep_seconds) and await _held_from(cluster, hold, held.last):
+            return held, True
+        if not held.keep_seconds:  # else another backup has just ended, and the changes are kept from its moment on
+            return held, False
+
+
+async def _begin(
+    archive: Archive, hold: str, held: Held, keep_seconds: float, *, full: bool, has_changes: bool
+) -> _Place:
+    backups = [backup for backup in await archive.backups() if _is_own(backup.cluster, held)]
+    last, until = _reached(backups, held), held.timestamp
+    since = last if has_changes else until
+    base = None if full else _base(backups, held, last, since)
     after = Timestamp(0) if base is None else base.until
-    host, process = socket.gethostname(), os.getpid()
-    wanted = Wanted(after, since, until)
-    timeline = Timeline(held.timeline).between(since, until)
-    started = Started(wanted, "" if base is None else base.id, hold, held.size_bytes, host, process, timeline)
+    started = Started(
+        Wanted(after, since, until),
+        "" if base is None else base.id,
+        hold,
+        held.size_bytes,
+        socket.gethostname(),
+        os.getpid(),
+        Timeline(held.timeline).between(since, until),
+        held.cluster,
+        keep_seconds,
+    )
     made = id_of(until)
     await archive.write(f"{made}/started", started)
     return _Place(made, started, [], b"")
 
 
-def _base(backups: Sequence[Backup], held: Held) -> Backup | None:
-    """The backup to continue: this cluster's last one, or its last full one where the chain gets long; None: none."""
-    known = {backup.until: backup for backup in backups}
-    last, newest_full = known.get(held.last), known.get(held.full)
+def _is_own(cluster: str, held: Held) -> bool:
+    """Whether a backup that names a cluster may be of this one. A recovered cluster remembers its predecessor's."""
+    return not cluster or not held.cluster or cluster == held.cluster
+
+
+def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
+    """`Held.last`, or the later moment up to which the cluster's backups have carried every change since."""
+    reached = held.last
+    for backup in backups:
+        if backup.cluster and backup.since <= reached < backup.until <= min(held.newest, held.timestamp):
+            reached = backup.until
+    return reached
+
+
+def _base(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> Backup | None:
+    """The backup to continue: the `last` one, or the last full one where the chain gets long; None: none."""
+    known = {backup.until: backup for backup in backups if backup.until <= since}
+    newest_full = known.get(held.full)
     if newest_full is None or Timeline(held.timeline).age_us(held.full, held.timestamp) > FULL_SECONDS * 1_000_000:
         return None
-    return newest_full if last is None or len(chain(backups, last)) >= CHAIN_MAX else last
+    needed = chain(backups, known[last]) if last in known else [newest_full]
+    return needed[-1] if needed[0] == newest_full and len(needed) < CHAIN_MAX else newest_full
 
 
 async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress: Progress) -> _Place:

@@ -19,21 +19,34 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.backup.cluster import PAGE_BYTES, PROTECTION_SECONDS, Held, Landing, Page, full_protection
+from shardforge.backup.borrowing import hold_borrowed
+from shardforge.backup.cluster import (
+    NO_TIMESTAMP,
+    PAGE_BYTES,
+    PROTECTION_SECONDS,
+    Held,
+    Landing,
+    Page,
+    full_protection,
+    newest_protection,
+    renewed,
+)
 from shardforge.backup.plan import Contents, Plan, Planner, Selection
 from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.cleanup import undone_by
+from shardforge.scheduler.yielding import preemptible, run_preemptible
+from shardforge.shard.oracle.horizon import ProtectedTimestamp
 from shardforge.shard.rest import Lull
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.copied_pairs import Keys
+from shardforge.sql.catalog.copying.numbers import Numbers
+from shardforge.sql.catalog.copying.pairs import Keys
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.numbers import Numbers
 from shardforge.sql.catalog.snapshot import KIND_OF, Change
 from shardforge.sql.catalog.stored_rows import names_of, put_locked
-from shardforge.sql.catalog.typenames import types_of
+from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl.context import already_exists
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
@@ -118,7 +131,7 @@ class LocalCluster:
         timestamp = await self._protected.begin(name, PROTECTION_SECONDS)
         place = name.partition("+")[0]
         rows = await self._protected.rows()
-        last, full = rows.get(place), rows.get(full_protection(place))
+        last, full, newest = map(rows.get, (place, full_protection(place), newest_protection(place)))
         oldest = min([timestamp, *(one.timestamp for one in (last, full) if one is not None)])
         return Held(
             timestamp,
@@ -126,11 +139,22 @@ class LocalCluster:
             Timestamp(0) if full is None else full.timestamp,
             await self._history.size_bytes(),
             self._coordinator.oracle.timeline.between(oldest, timestamp),
+            self._instance.cluster_id,
+            Timestamp(0) if newest is None else newest.timestamp,
+            self._seconds_left(last) if last is not None and last.versions else 0.0,
         )
 
-    async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
+    def _seconds_left(self, row: ProtectedTimestamp) -> float:
+        """At least one, because a row protects until it is removed."""
+        oracle = self._coordinator.oracle
+        since = row.renewed or oracle.present
+        return max(1.0, (row.expires_us - oracle.timeline.time_of(since) - oracle.age_us(since)) / 1e6)
+
+    async def keep(
+        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
+    ) -> None:
         """See `Cluster`."""
-        await self._protected.keep(name, timestamp, seconds, versions=versions)
+        await self._protected.keep(name, timestamp, seconds, versions=versions, merged=partial(renewed, name, since))
 
     async def release(self, name: str) -> None:
         """See `Cluster`."""
@@ -156,7 +180,8 @@ class LocalCluster:
                 return Landing((), b"", (FINISHED_NOTICE,))  # who was interrupted at its end has not heard of it
             if state is None or state.finished:
                 state = await self._renewed(_State(0, attempt=await self._coordinator.oracle.next()))
-                plan = await Planner(self._catalog, Contents(_decoded(catalog))).plan(wanted)
+                contents = await run_preemptible(Contents, _decoded(catalog))
+                plan = await preemptible(Planner(self._catalog, contents).plan(wanted))
                 self._plans[name] = _planned(state.attempt, plan)  # raises for what cannot be restored
                 await put_locked(transaction, {_plan_key(name): _encode(plan), _state_key(name): _encode(state)})
             planned = await self._plan(name, state)
@@ -192,11 +217,16 @@ class LocalCluster:
     async def finish_restore(self, name: str) -> None:
         """See `Cluster`."""
         transaction = self._coordinator.begin(Isolation.READ_COMMITTED)
-        changes = await undone_by(self._write_definitions(transaction, name), transaction.rollback)
-        await self._catalog.publisher.commit(transaction, changes)
+        owner = LockOwner()
+        owner.transaction = transaction.id
+        try:
+            changes = await undone_by(self._write_definitions(transaction, owner, name), transaction.rollback)
+            await self._catalog.publisher.commit(transaction, changes)
+        finally:
+            self._catalog.locks.release_all(owner)
         self._forget(name)
 
-    async def _write_definitions(self, transaction: Transaction, name: str) -> list[Change]:
+    async def _write_definitions(self, transaction: Transaction, owner: LockOwner, name: str) -> list[Change]:
         state = await _locked_state(transaction, name)
         await self._catalog.catch_up()
         if state is not None and state.finished:
@@ -213,7 +243,7 @@ class LocalCluster:
             changes.append(change)
             writes[codec.descriptor_key(change.kind, database, found.id)] = row
             names.update(dict.fromkeys(names_of(database, found), change))
-        self._check_surroundings(changes)
+        await hold_borrowed(self._catalog, owner, changes)
         writes |= {key: codec.encode(change.id) for key, change in names.items()}
         writes[_plan_key(name)] = None
         writes[_state_key(name)] = _encode(await self._renewed(_State(0, finished=True, made=_made(changes))))
@@ -235,20 +265,6 @@ class LocalCluster:
             database in alive and (not table or self._catalog.current(alive[database]).table_by_id(table) is not None)
             for database, table in made
         )
-
-    def _check_surroundings(self, changes: Sequence[Change]) -> None:
-        """42704 when a type, or 3D000 when a database, that living ones lend to the restored has gone meanwhile."""
-        made = {change.id for change in changes}
-        alive = {database.id: database for database in self._catalog.databases()}
-        for change in changes:
-            if not change.database_id or change.database_id in made:
-                continue
-            if change.database_id not in alive:
-                raise QueryError("the database to restore into was dropped meanwhile", "3D000")
-            if isinstance(change.descriptor, Table):
-                inside = self._catalog.current(alive[change.database_id].name)
-                if not all(inside.has_type(oid) for oid in types_of(change.descriptor) - made):
-                    raise QueryError(f'a type of table "{change.descriptor.name}" was dropped meanwhile', "42704")
 
     async def cancel_restore(self, name: str) -> None:
         """See `Cluster`."""

@@ -22,6 +22,7 @@ from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.patience import patient
 from shardforge.backup.plan import CATALOG_SPANS, Selection
 from shardforge.backup.state import State
+from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 
 PAGE_ROWS: Final = 2000
@@ -29,6 +30,9 @@ PAGE_ROWS: Final = 2000
 PAGE_BYTES: Final = 1 << 20
 UNDER_WAY: Final = 6
 """This many pages are on their way to the cluster."""
+
+_OUTDATED: Final = ("42704", "3D000", "0A000")
+"""The errors of `borrowing`."""
 
 EVERYTHING: Final = Selection()
 
@@ -98,7 +102,12 @@ async def restore(
     finally:
         for _, task in sending:
             task.cancel()
-    await patient(lambda: cluster.finish_restore(name))
+    try:
+        await patient(lambda: cluster.finish_restore(name))
+    except DatabaseError as error:
+        if error.sqlstate in _OUTDATED:  # the next attempt needs a new plan
+            await patient(lambda: cluster.cancel_restore(name))
+        raise
     return Restored(state.time_us, total, [*notices, *landing.notices])
 
 

@@ -13,6 +13,8 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import partial
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
@@ -36,6 +38,9 @@ Destination = Annotated[str, typer.Argument(help="A folder, or s3://BUCKET/FOLDE
 KeyFile = Annotated[Path | None, typer.Option("--key-file", help="Encrypt, or decrypt, with this file.")]
 Tls = Annotated[bool, typer.Option("--tls", help="Use TLS, and trust the authorities of the system.")]
 Full = Annotated[bool, typer.Option("--full", help="Carry everything, not only what changed since the last one.")]
+TakeOver = Annotated[
+    bool, typer.Option("--take-over", help="Write to the place of another cluster, which is refused there from now on.")
+]
 
 EXIT_DAMAGED = 1
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
@@ -126,6 +131,7 @@ def create(
     remote: Remote,
     destination: Destination,
     full: Full = False,
+    take_over: TakeOver = False,
     key_file: KeyFile = None,
     tls: Tls = False,
 ) -> None:
@@ -141,8 +147,8 @@ def create(
 
         archive = await _archive(destination, key_file, create=True)
         async with _client(remote) as client:
-            cluster = RemoteCluster(client.call)
-            return await _with_progress("backup", lambda progress: make(cluster, archive, full=full, progress=progress))
+            making = partial(make, RemoteCluster(client.call), archive, full=full, take_over=take_over)
+            return await _with_progress("backup", lambda progress: making(progress=progress))
 
     typer.echo(_line(_run(work())))
 
@@ -163,6 +169,7 @@ def run_(
 
 
 async def _repeat(destination: str, key_file: Path | None, remote: Remote, every: int, keep: int) -> None:
+    from shardforge.backup.ownership import ForeignPlaceError
     from shardforge.client.backups import RemoteCluster
 
     archive = await _archive(destination, key_file, create=True)
@@ -182,7 +189,7 @@ async def _repeat(destination: str, key_file: Path | None, remote: Remote, every
                 await asyncio.wait({making})
             stopping.cancel()
             if not making.cancelled() and (error := making.exception()) is not None:
-                if not isinstance(error, DatabaseError):
+                if isinstance(error, ForeignPlaceError) or not isinstance(error, DatabaseError):
                     raise error
                 typer.echo(f"shardforge: {error} (the next attempt is in {every} s)", err=True)
             with suppress(TimeoutError):
@@ -193,7 +200,7 @@ async def _once(cluster: RemoteCluster, archive: Archive, every: int, keep: int)
     from shardforge.backup.creation import create as make
     from shardforge.backup.upkeep import prune as remove
 
-    made = await make(cluster, archive, every_change=True, keep_seconds=3 * every + 600)
+    made = await make(cluster, archive, keep_seconds=3 * every + 600)
     typer.echo(_line(made))
     if keep:
         now_us = min(made.time_us, time.time_ns() // 1000)  # one clock that is ahead removes nothing
@@ -241,6 +248,8 @@ def list_(
         table.add_row(one.id, carries, _size(one.size), f"{one.seconds:.1f} s")
     console = Console()
     console.print(table)
+    for cluster, some in groupby((one for one in backups if one.cluster), key=lambda one: one.cluster):
+        console.print(f"made by cluster {cluster}: from {next(some).id} on", soft_wrap=True)
     timeline = timeline_of(backups)
     for first, last in moments(backups):
         end = "" if first == last else f" to {shown(timeline.time_of(last))}"

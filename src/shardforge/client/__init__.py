@@ -146,9 +146,18 @@ class Client:
         """Carry a request of the command line. Raises DatabaseError."""
         return bytes(self._call("Operate", pb.OperateRequest(method=method, body=body), timeout).body)
 
-    def backup(self, destination: str | Path, *, key_file: str | Path | None = None, full: bool = False) -> Backup:
+    def backup(
+        self,
+        destination: str | Path,
+        *,
+        key_file: str | Path | None = None,
+        full: bool = False,
+        take_over: bool = False,
+    ) -> Backup:
         """As `AsyncClient.backup`."""
-        return self._awaited(lambda client: client.backup(destination, key_file=key_file, full=full))
+        return self._awaited(
+            lambda client: client.backup(destination, key_file=key_file, full=full, take_over=take_over)
+        )
 
     def backups(self, destination: str | Path, *, key_file: str | Path | None = None) -> list[Backup]:
         """As `AsyncClient.backups`."""
@@ -262,15 +271,21 @@ class AsyncClient:
         await self.call("LeaveCluster", pb.LeaveClusterRequest(node_id=node), timeout)
 
     async def backup(
-        self, destination: str | Path, *, key_file: str | Path | None = None, full: bool = False
+        self,
+        destination: str | Path,
+        *,
+        key_file: str | Path | None = None,
+        full: bool = False,
+        take_over: bool = False,
     ) -> Backup:
         """Back the cluster up to a folder or an object store, as this process sees it. For superusers.
 
-        The next one to the same place carries what has changed, unless `full`. Raises DatabaseError.
+        The next one to the same place carries what has changed, unless `full`. A place with the backups of another
+        cluster is refused with 55000, unless this one is to `take_over`. Raises DatabaseError.
         """
         from shardforge.client import backups  # loads libraries that few programs need
 
-        return await backups.backup(self.call, destination, key_file, full=full)
+        return await backups.backup(self.call, destination, key_file, full=full, take_over=take_over)
 
     async def backups(self, destination: str | Path, *, key_file: str | Path | None = None) -> list[Backup]:
         """The backups at a place, in order. Raises DatabaseError."""

@@ -11,7 +11,7 @@ from typing import Any
 
 from shardforge.backup import creation, recovery
 from shardforge.backup.archive import Archive, Backup
-from shardforge.backup.cluster import Held, Landing, Page
+from shardforge.backup.cluster import NO_TIMESTAMP, Held, Landing, Page
 from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import Restored
@@ -43,11 +43,14 @@ class RemoteCluster:
         answer = await self._call("HoldHistory", pb.HoldHistoryRequest(name=name), CALL_SECONDS)
         last, full = Timestamp(answer.last), Timestamp(answer.last_full)
         timeline = tuple(Segment(Timestamp(one.timestamp), one.time_us) for one in answer.timeline)
-        return Held(Timestamp(answer.timestamp), last, full, answer.size_bytes, timeline)
+        newer = (answer.cluster_id, Timestamp(answer.newest), answer.keep_seconds)
+        return Held(Timestamp(answer.timestamp), last, full, answer.size_bytes, timeline, *newer)
 
-    async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
+    async def keep(
+        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
+    ) -> None:
         """See `Cluster`."""
-        request = pb.KeepHistoryRequest(name=name, timestamp=timestamp, seconds=seconds, versions=versions)
+        request = pb.KeepHistoryRequest(name=name, timestamp=timestamp, seconds=seconds, versions=versions, since=since)
         await self._call("KeepHistory", request, CALL_SECONDS)
 
     async def release(self, name: str) -> None:
@@ -102,10 +105,12 @@ class RemoteCluster:
         await self._call("FinishRestore", pb.FinishRestoreRequest(name=name, cancel=True), CALL_SECONDS)
 
 
-async def backup(call: Call, destination: str | Path, key_file: str | Path | None, *, full: bool) -> Backup:
+async def backup(
+    call: Call, destination: str | Path, key_file: str | Path | None, *, full: bool, take_over: bool
+) -> Backup:
     """Make a backup; see `Client.backup`."""
     archive = await Archive.open(StoredPlace(str(destination), create=True), _path(key_file), create=True)
-    return await creation.create(RemoteCluster(call), archive, full=full)
+    return await creation.create(RemoteCluster(call), archive, full=full, take_over=take_over)
 
 
 async def backups(destination: str | Path, key_file: str | Path | None) -> list[Backup]:

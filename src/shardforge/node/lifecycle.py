@@ -88,6 +88,7 @@ class Lifecycle:
         founders: Founders,
         keyring: Keyring,
         started_us: int,
+        cluster_id: str,
         machine: NodeId | None = None,
     ) -> None:
         """It starts and stops the `services`. `settings` bound what its controllers move."""
@@ -122,6 +123,7 @@ class Lifecycle:
             machine,
         )
         self._live = live
+        self._cluster_id = cluster_id
         self._host = services.host
         self._peering = peering
         self._links = peering.link_watch
@@ -199,6 +201,7 @@ class Lifecycle:
 
         async def begin() -> None:
             self.incarnation = await self._begin()
+            self.incarnation.instance.cluster_id = self._cluster_id
 
         beginning = asyncio.create_task(begin(), name="beginning of incarnation")
         beginning.add_done_callback(self._links.changed.send)

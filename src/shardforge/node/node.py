@@ -329,6 +329,7 @@ class Node:
             Founders(founders or {self.id: self.advertised}),
             keyring,
             self._started_us,
+            identity.cluster_id,
             self.machine,
         )
         tcp.serve_strangers(STATUS.name, self.operations.status_for_stranger)

@@ -319,6 +319,7 @@ class SimNode:
             Founders(self._everyone, self._observers),
             Keyring(self.key, self._peering.calls, self._keep_key, lambda: f"node {self.id} at {self._starts}"),
             self.clock.wall_us(),
+            "simulated",
         )
         claimant = self._claimant(host, self._peering, network, blocking)
         if claimant.resume():

@@ -277,14 +277,16 @@ class OperateResponse(_message.Message):
     def __init__(self, body: _Optional[bytes] = ...) -> None: ...
 
 class CreateBackupRequest(_message.Message):
-    __slots__ = ("destination", "full", "key")
+    __slots__ = ("destination", "full", "key", "take_over")
     DESTINATION_FIELD_NUMBER: _ClassVar[int]
     FULL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    TAKE_OVER_FIELD_NUMBER: _ClassVar[int]
     destination: str
     full: bool
     key: bytes
-    def __init__(self, destination: _Optional[str] = ..., full: _Optional[bool] = ..., key: _Optional[bytes] = ...) -> None: ...
+    take_over: bool
+    def __init__(self, destination: _Optional[str] = ..., full: _Optional[bool] = ..., key: _Optional[bytes] = ..., take_over: _Optional[bool] = ...) -> None: ...
 
 class CreateBackupResponse(_message.Message):
     __slots__ = ("backup",)
@@ -353,18 +355,24 @@ class HoldHistoryRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class HoldHistoryResponse(_message.Message):
-    __slots__ = ("timestamp", "last", "last_full", "size_bytes", "timeline")
+    __slots__ = ("timestamp", "last", "last_full", "size_bytes", "timeline", "cluster_id", "newest", "keep_seconds")
     TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
     LAST_FULL_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_FIELD_NUMBER: _ClassVar[int]
+    KEEP_SECONDS_FIELD_NUMBER: _ClassVar[int]
     timestamp: int
     last: int
     last_full: int
     size_bytes: int
     timeline: _containers.RepeatedCompositeFieldContainer[TimelineSegment]
-    def __init__(self, timestamp: _Optional[int] = ..., last: _Optional[int] = ..., last_full: _Optional[int] = ..., size_bytes: _Optional[int] = ..., timeline: _Optional[_Iterable[_Union[TimelineSegment, _Mapping]]] = ...) -> None: ...
+    cluster_id: str
+    newest: int
+    keep_seconds: float
+    def __init__(self, timestamp: _Optional[int] = ..., last: _Optional[int] = ..., last_full: _Optional[int] = ..., size_bytes: _Optional[int] = ..., timeline: _Optional[_Iterable[_Union[TimelineSegment, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., newest: _Optional[int] = ..., keep_seconds: _Optional[float] = ...) -> None: ...
 
 class TimelineSegment(_message.Message):
     __slots__ = ("timestamp", "time_us")
@@ -375,16 +383,18 @@ class TimelineSegment(_message.Message):
     def __init__(self, timestamp: _Optional[int] = ..., time_us: _Optional[int] = ...) -> None: ...
 
 class KeepHistoryRequest(_message.Message):
-    __slots__ = ("name", "timestamp", "seconds", "versions")
+    __slots__ = ("name", "timestamp", "seconds", "versions", "since")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
     SECONDS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    SINCE_FIELD_NUMBER: _ClassVar[int]
     name: str
     timestamp: int
     seconds: float
     versions: bool
-    def __init__(self, name: _Optional[str] = ..., timestamp: _Optional[int] = ..., seconds: _Optional[float] = ..., versions: _Optional[bool] = ...) -> None: ...
+    since: int
+    def __init__(self, name: _Optional[str] = ..., timestamp: _Optional[int] = ..., seconds: _Optional[float] = ..., versions: _Optional[bool] = ..., since: _Optional[int] = ...) -> None: ...
 
 class KeepHistoryResponse(_message.Message):
     __slots__ = ()

@@ -25,6 +25,7 @@ from shardforge.v1.database_pb2_grpc import DatabaseServiceStub
 from tests.e2e.commands import command
 from tests.e2e.servers import ServerProcess, free_port
 from tests.e2e.waiting import until
+from tests.property.table_kinds import SHAPES, features_of, script_of
 
 pytestmark = [
     pytest.mark.e2e,
@@ -186,6 +187,36 @@ def test_pg_dump_finds_the_same_in_a_restored_database(fresh: ServerProcess, tmp
         database.backup(tmp_path / "b")
         database.restore(tmp_path / "b", database="shardforge", name="copy")
     assert _dump(fresh, "copy") == _dump(fresh, "shardforge")
+
+
+@pytest.mark.skipif(shutil.which("pg_dump") is None, reason="pg_dump is not installed")
+@pytest.mark.parametrize(
+    "shape", [pytest.param(one, marks=() if one == "partitioned" else pytest.mark.slow) for one in SHAPES]
+)
+def test_pg_dump_finds_nothing_of_a_copy_that_was_dropped(fresh: ServerProcess, tmp_path: Path, shape: str) -> None:
+    fresh.start()
+    with fresh.connect() as connection:
+        connection.execute(script_of(shape, features_of(shape)).encode())
+        connection.execute("CREATE TRIGGER unused AFTER TRUNCATE ON other.member EXECUTE FUNCTION other.noted()")
+    before = _dump(fresh, "shardforge")
+    with connect(f"127.0.0.1:{fresh.port}") as database:
+        database.backup(tmp_path / "b")
+        database.restore(tmp_path / "b", database="shardforge", table="app.t", name="back")
+        assert any(line.startswith("CREATE") and "app.back" in line for line in _dump(fresh, "shardforge"))
+        database.execute(f"DROP {'MATERIALIZED VIEW' if 'view' in shape else 'TABLE'} app.back CASCADE")
+    assert _dump(fresh, "shardforge") == before
+
+
+def test_a_restored_cluster_takes_the_place_over(fresh: ServerProcess, other: ServerProcess, tmp_path: Path) -> None:
+    fresh.start()
+    place = tmp_path / "backups"
+    shardforge("backup", "create", place, *host(fresh))
+    shardforge("restore", place, *host(other))
+    assert "--take-over" in shardforge("backup", "run", place, *host(other), code=2)
+    assert "everything" in shardforge("backup", "create", place, "--take-over", *host(other))
+    with connect(f"127.0.0.1:{fresh.port}") as database, pytest.raises(DatabaseError, match="another cluster"):
+        database.backup(place)
+    assert shardforge("backup", "list", place).count("made by cluster") == 2
 
 
 def _dump(server: ServerProcess, database: str) -> list[str]:

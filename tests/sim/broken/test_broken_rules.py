@@ -120,7 +120,7 @@ async def a_snapshot_at_a_follower_outlives_its_versions(s: Stage) -> None:
 
 
 async def _back_up(s: Stage, archive: Archive) -> None:
-    await create(LocalCluster(s.cluster[1].instance), archive, full=False, every_change=False, keep_seconds=0.0)
+    await create(LocalCluster(s.cluster[1].instance), archive)
 
 
 async def _restored(s: Stage, archive: Archive, sql: str) -> list[tuple[Any, ...]] | None:

@@ -138,7 +138,7 @@ def test_everything_comes_back_in_another_cluster(tmp_path: Path) -> None:
             assert await run(session, "SELECT rolname, rolcanlogin FROM pg_roles WHERE rolname = 'reader'") == [
                 ("reader", True)
             ]
-            again = await creation.create(cluster_of(other), archive)
+            again = await creation.create(cluster_of(other), archive, take_over=True)
             assert again.full, "another cluster continues nothing"
 
     play(tmp_path, scenario)
@@ -175,16 +175,16 @@ def test_any_moment_comes_back_where_every_change_was_kept(tmp_path: Path) -> No
         session, oracle = session_of(node), node.instance.store.coordinator.oracle
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
         await run(session, "INSERT INTO t SELECT i, 0 FROM generate_series(1, 20) i")
-        await creation.create(cluster_of(node), archive, every_change=True, keep_seconds=60)
+        await creation.create(cluster_of(node), archive, keep_seconds=60)
         moments = []
         for number in range(1, 10):
             await run(session, f"UPDATE t SET v = {number} WHERE id <= {number}")
             await run(session, f"DELETE FROM t WHERE id = {20 - number}")
             moments.append((await oracle.next(), await run(session, "SELECT id, v FROM t ORDER BY id")))
             if number == 5:
-                await creation.create(cluster_of(node), archive, every_change=True, keep_seconds=60)
+                await creation.create(cluster_of(node), archive, keep_seconds=60)
         await run(session, "DROP TABLE t")
-        await creation.create(cluster_of(node), archive, every_change=True, keep_seconds=60)
+        await creation.create(cluster_of(node), archive, keep_seconds=60)
         for number, (moment, rows) in enumerate(moments):
             found = await recovery.restore(
                 cluster_of(node), archive, moment, 0, Selection("shardforge", "", f"then{number}")
@@ -209,9 +209,7 @@ def test_full_backups_and_long_chains_leave_no_moment_out(tmp_path: Path, monkey
             await run(session, f"UPDATE t SET v = {number} WHERE id = {number // 2}")
             states.append((await oracle.next(), await run(session, "SELECT id, v FROM t ORDER BY id")))
             await run(session, f"DELETE FROM t WHERE id = {number - 1}")
-            made.append(
-                await creation.create(cluster_of(node), archive, full=number == 6, every_change=True, keep_seconds=60)
-            )
+            made.append(await creation.create(cluster_of(node), archive, full=number == 6, keep_seconds=60))
         assert [backup.full for backup in made] == [number in (0, 6) for number in range(10)]
         assert max(len(chain(made, backup)) for backup in made) == 3
         assert list(moments(made)) == [(made[0].until, made[-1].until)]
@@ -224,12 +222,11 @@ def test_full_backups_and_long_chains_leave_no_moment_out(tmp_path: Path, monkey
 
 def test_two_clusters_at_one_place_do_not_continue_each_other(tmp_path: Path) -> None:
     async def scenario(node: Node, archive: Archive) -> None:
-        first = await creation.create(cluster_of(node), archive)
+        await creation.create(cluster_of(node), archive)
         async with running_node() as other:
-            assert (await creation.create(cluster_of(other), archive)).full
+            assert (await creation.create(cluster_of(other), archive, take_over=True)).full
         await run(session_of(node), "DELETE FROM log")
-        third = await creation.create(cluster_of(node), archive)
-        assert third.base == first.id
+        assert (await creation.create(cluster_of(node), archive, take_over=True)).full
         async with running_node() as other:
             await recovery.restore(cluster_of(other), archive)
             assert await run(session_of(other), "SELECT (SELECT count(*) FROM log), (SELECT count(*) FROM place)") == [
@@ -297,7 +294,7 @@ def test_a_table_comes_back_beside_the_living_one(tmp_path: Path) -> None:
         assert not found.notices, "its configuration is still the same"
         await run(session, "ALTER TEXT SEARCH CONFIGURATION app.fr DROP MAPPING FOR word")
         found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "article", "other"))
-        assert found.notices == ['"fr" has changed: the table\'s is restored as "fr1"']
+        assert found.notices == ['text search configuration "fr" has changed: the table\'s is restored as "fr1"']
         for table, words in (("same", ""), ("other", "'hotel':1")):
             made = await run(session, f"INSERT INTO {table} VALUES ('Hôtel') RETURNING words::text")
             assert made == [(words,)]

@@ -126,14 +126,14 @@ async def test_a_backup_that_ends_while_another_begins_stays(site):
     first = await site.back_up()
 
     class Late(StoredPlace):
-        """Its first listing is from before the other backup was finished."""
+        """Its listings of the whole place are from before the other backup was finished."""
 
         listed = False
 
         async def names(self, prefix: str = "") -> dict[str, int]:
             found = await super().names(prefix)
+            self.listed = self.listed or bool(prefix)
             if not self.listed:
-                self.listed = True
                 found[f"{first.id}/started"] = found.pop(f"{first.id}/manifest")
             return found
 

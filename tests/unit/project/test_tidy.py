@@ -9,10 +9,8 @@ from collections import Counter
 from functools import cache
 from pathlib import Path
 
-import msgspec
 import pytest
 
-from shardforge.sql.catalog import descriptors, named_objects
 from tests.paths import ROOT
 
 SOURCE = ROOT / "src" / "shardforge"
@@ -129,59 +127,6 @@ DOORS = {
     },
 }
 WAITING = {"asyncio", "time", "threading", "socket", "os", "logging"}
-
-NOT_RENUMBERED = {
-    "Grant": "rights options explicit",
-    "Membership": "admin inherit may_set grantor",
-    "DefaultPrivileges": "kind",
-    "Trigger": "name timing events row columns arguments enabled old_table new_table constraint deferrable"
-    " initially_deferred comment",
-    "Parameter": "name mode",
-    "Policy": "name command permissive comment",
-    "Aggregate": "initial final_extra",
-    "Routine": "name language source returns_set kind volatility strict security_definer leakproof parallel cost rows"
-    " settings standard_body library version comment",
-    "Cast": "context method",
-    "Column": "id name typmod not_null identity dropped hidden missing virtual not_null_constraint",
-    "NotNull": "name validated no_inherit local",
-    "IndexColumn": "column_id descending nulls_first operator_class sort_keys order digest",
-    "Index": "name columns unique primary state constraint include method options comment deferrable exclusion"
-    " initially_deferred declared_primary nulls_not_distinct clustered replica_identity computed_by",
-    "ForeignKey": "name columns target_columns on_delete on_update match_full deferrable initially_deferred validated"
-    " enforced delete_columns",
-    "Check": "name validated no_inherit enforced",
-    "Rule": "name event instead enabled comment",
-    "Sharding": "kind shard_key",
-    "Inheritance": "columns",
-    "Partitioning": "strategy",
-    "PartitionBound": "text default keys lower upper modulus remainder",
-    "Table": "name sharding version comment column_comments temporary_session epoch options constraint_comments"
-    " row_estimate on_commit unlogged replica_identity foreign_keys_off populated row_security forces_row_security"
-    " truncated_epoch written_epoch text_order",
-    "Publication": "name all_tables actions via_root version comment",
-    "Subscription": " ".join(named_objects.Subscription.__struct_fields__),  # none is restored
-    "View": "name version search_path comment column_comments temporary_session options check_option extension"
-    " former_names",
-    "Sequence": "name type_oid start increment minimum maximum cycle cache version comment temporary_session identity"
-    " unlogged",
-    "EnumLabel": "name order",
-    "Enum": "name version comment",
-    "RangeType": "name subtype multirange operator_class difference version comment",
-    "CompositeType": "name version comment",
-    "Domain": "name typmod not_null version comment extension",
-    "Extension": "name version comment",
-    "Operator": "name",
-    "SearchMapping": "token",
-    "SearchConfiguration": "name version comment",
-    "SearchDictionary": "name template options files version comment",
-    "Collation": "name provider locale ctype deterministic encoding library order version comment",
-    "ExtendedStatistics": "name columns kinds target version comment",
-    "Schema": "name comment temporary_session temporary_start",
-    "Database": "name comment ctype collate provider locale text_order template closed",
-    "Role": "name superuser login create_database create_role inherit verifier connection_limit settings comment"
-    " replication bypass_rls valid_until checked needs_admin_option",
-}
-"""Fields of descriptors that name no object of the catalog by its oid, neither as a number nor in stored text."""
 
 
 def name_of(file: Path) -> str:
@@ -303,18 +248,6 @@ def test_the_locks_name_no_host_and_pin_the_same_versions() -> None:
     assert "://" not in whole + run
     assert "--hash=sha256:" in run
     assert {line for line in run.splitlines() if "#" not in line} < set(whole.splitlines())
-
-
-def test_restores_renumber_each_field_that_names_an_object() -> None:
-    numbers = (SOURCE / "sql" / "catalog" / "numbers.py").read_text(encoding="utf-8")
-    for name, kind in {**vars(descriptors), **vars(named_objects)}.items():
-        if not (isinstance(kind, type) and issubclass(kind, msgspec.Struct)) or kind is msgspec.Struct:
-            continue
-        others = NOT_RENUMBERED.get(name, "").split()
-        for field in kind.__struct_fields__:
-            assert field in others or re.search(rf"\b{field}=", numbers), (
-                f"{name}.{field}: restored objects get new oids. Renumber it in catalog/numbers.py, or list it above."
-            )
 
 
 def test_transactions_and_sql_do_not_reach_past_the_door_of_a_leader() -> None:

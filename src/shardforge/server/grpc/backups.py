@@ -59,7 +59,8 @@ class BackupCalls:
 async def _create(cluster: LocalCluster, data: bytes) -> bytes:
     request = read(pb.CreateBackupRequest, data)
     archive = await _archive(request.destination, request.key, create=True)
-    return answer(pb.CreateBackupResponse(backup=_told(await creation.create(cluster, archive, full=request.full))))
+    made = await creation.create(cluster, archive, full=request.full, take_over=request.take_over)
+    return answer(pb.CreateBackupResponse(backup=_told(made)))
 
 
 async def _list(_: LocalCluster, data: bytes) -> bytes:
@@ -113,13 +114,17 @@ async def _hold(cluster: LocalCluster, data: bytes) -> bytes:
             last_full=held.full,
             size_bytes=held.size_bytes,
             timeline=[pb.TimelineSegment(timestamp=one.timestamp, time_us=one.time_us) for one in held.timeline],
+            cluster_id=held.cluster,
+            newest=held.newest,
+            keep_seconds=held.keep_seconds,
         )
     )
 
 
 async def _keep(cluster: LocalCluster, data: bytes) -> bytes:
     request = read(pb.KeepHistoryRequest, data)
-    await cluster.keep(_name(request.name), Timestamp(request.timestamp), request.seconds, versions=request.versions)
+    timestamp, since = Timestamp(request.timestamp), Timestamp(request.since)
+    await cluster.keep(_name(request.name), timestamp, request.seconds, versions=request.versions, since=since)
     return b""
 
 

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from shardforge.backup.archive import FORMAT, Archive, Header, timeline_of
 from shardforge.backup.blocks import Codec
-from shardforge.backup.cluster import Held, Landing, Page
+from shardforge.backup.cluster import NO_TIMESTAMP, Held, Landing, Page
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
@@ -84,9 +84,11 @@ class AskedCluster:
         """See `Cluster`."""
         return await self._ask(lambda cluster: cluster.hold(name))
 
-    async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
+    async def keep(
+        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
+    ) -> None:
         """See `Cluster`."""
-        await self._ask(lambda cluster: cluster.keep(name, timestamp, seconds, versions=versions))
+        await self._ask(lambda cluster: cluster.keep(name, timestamp, seconds, versions=versions, since=since))
 
     async def release(self, name: str) -> None:
         """See `Cluster`."""
@@ -184,7 +186,7 @@ class BackedUp:
     async def _back_up(self, client: Client, *, every_change: bool) -> None:
         keep = KEEP_SECONDS if every_change else 0.0
         full = client.random.random() < 0.1
-        await create(AskedCluster(client), self._archive, full=full, every_change=every_change, keep_seconds=keep)
+        await create(AskedCluster(client), self._archive, full=full, keep_seconds=keep)
 
     async def _restore(self, client: Client) -> None:
         if self._restoring is None:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.copied_pairs import Keys
+from shardforge.sql.catalog.copying.numbers import Numbers, lasting, renumber
+from shardforge.sql.catalog.copying.pairs import Keys
 from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.numbers import Numbers, lasting, renumber
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor
 from shardforge.sql.catalog.stored_rows import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode

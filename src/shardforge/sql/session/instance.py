@@ -67,6 +67,8 @@ class Instance:
     """The way to the sessions of other processes (`cluster.sharing`)."""
     deadlocks: DeadlockSearch | None = None
     set_log_level: Callable[[str], None] = lambda level: None
+    cluster_id: str = ""
+    """Set by the node. Backups name their cluster by it."""
     started_us: int = 0
     """When the node started, in microseconds since 1970."""
     interrupt_session: Callable[[Process, bool], bool] = lambda session, terminate: False

@@ -41,6 +41,7 @@ _CHANGE_LOCK: Final = meta_key("changing holds")
 log = logging.getLogger("shardforge.garbage")
 
 Rows = dict[str, ProtectedTimestamp]
+Merge = Callable[[ProtectedTimestamp, ProtectedTimestamp], ProtectedTimestamp]
 
 
 class ProtectedTimestamps:
@@ -68,14 +69,20 @@ class ProtectedTimestamps:
         await self._change(name, lambda _, now: self._row(now, now, seconds, versions=True))
         return await self._coordinator.oracle.next()  # whoever removes something later than this has seen the row
 
-    async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool) -> None:
-        """Let one last so long from now on, and keep less. Raises QueryError 55000 when that is gone already."""
+    async def keep(
+        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, merged: Merge = lambda _old, new: new
+    ) -> None:
+        """Let one last so long from now on, and keep less. Raises QueryError 55000 when that is gone already.
+
+        If there is a row of that name, `merged` makes one of it and of the new one.
+        """
 
         def renewed(rows: Rows, now: Timestamp) -> ProtectedTimestamp:
             if not keeps(rows, timestamp, versions=versions):
                 hint = "It was not heard of for too long. Begin another one."
                 raise QueryError("what was kept for the backup is not kept any more", "55000", hint=hint)
-            return self._row(timestamp, now, seconds, versions=versions)
+            row = self._row(timestamp, now, seconds, versions=versions)
+            return merged(rows[name], row) if name in rows else row
 
         await self._change(name, renewed)
 

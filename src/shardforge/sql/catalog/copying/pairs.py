@@ -3,7 +3,7 @@
 Keys name a table and an index by eight bytes, the *place*. They are behind the letter in keys of range-sharded tables,
 behind the bucket in those of hash-sharded ones, and behind the shard key in those of tables with one. Entries of
 secondary indexes hold a row's key, which changes as well.
-A composite value names the types of its fields by their oids. PURE.
+A composite value names the types of its fields by their oids, and a large object its roles. PURE.
 """
 
 from __future__ import annotations
@@ -11,12 +11,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from shardforge.encoding.storedtypes import RECORD_OIDS, kind_of
 from shardforge.ids import Bounds
+from shardforge.sql.catalog.copying.numbers import Numbers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, shard_key_skipper, storage_number
+from shardforge.sql.catalog.large_objects import METADATA, LargeObject
 from shardforge.sql.catalog.missing import missing_values
-from shardforge.sql.catalog.numbers import Numbers
+from shardforge.sql.catalog.snapshot import PG_TOAST
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
 from shardforge.storage.rows.rowcodec import RowCodec
@@ -40,11 +44,17 @@ def _place(table: int, index: int) -> bytes:
 
 
 def _rows(table: Table, numbers: Numbers) -> Callable[[bytes], bytes] | None:
-    """A function that renumbers the field types in a row's composite values; None for a table without any."""
+    """A function that renumbers the oids in a stored row; None for a table whose rows have none."""
     types = [oid for _, oid in table.layouts[-1]]
-    if not any(oid in RECORD_OIDS for oid in types):
+    has_roles = (table.schema_id, table.name) == (PG_TOAST, METADATA)
+    if not has_roles and not any(oid in RECORD_OIDS for oid in types):
         return None
     codec = RowCodec(table.layouts, missing_values(table))
+
+    def large_object(data: bytes) -> bytes:
+        oid, owner, acl = LargeObject.of_row(codec.decode(data))
+        grants = acl and tuple(replace(g, grantee=numbers.of(g.grantee), grantor=numbers.of(g.grantor)) for g in acl)
+        return codec.encode(LargeObject(oid, numbers.of(owner), grants).stored())
 
     def record(value: Record, _: int) -> Record:
         return Record(value, tuple(map(numbers.of, value.types)), value.names)
@@ -52,7 +62,7 @@ def _rows(table: Table, numbers: Numbers) -> Callable[[bytes], bytes] | None:
     def row(data: bytes) -> bytes:
         return codec.encode([changed_records(v, oid, record) for v, oid in zip(codec.decode(data), types, strict=True)])
 
-    return row
+    return large_object if has_roles else row
 
 
 class Keys:

@@ -1,0 +1,111 @@
+"""A place takes the backups of one cluster. Otherwise a restore could bring another's data, and `prune` remove its own.
+
+    cluster-000001, cluster-000002, ...   the id of each cluster that has had the place; the last one has it now
+
+A claim is a new file that only one writer can make. So two clusters never both succeed, and nothing has to be replaced.
+A place of an earlier release has no claim, and belongs to the cluster that writes there next.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from itertools import count
+from typing import Final
+
+import msgspec
+
+from shardforge.backup.archive import Archive, Backup
+from shardforge.backup.cluster import DELETIONS_SECONDS, Held
+from shardforge.errors import QueryError
+
+_REMEMBERED_US: Final = int(DELETIONS_SECONDS * 1e6) // 4
+"""A cluster knows its newest backup for so many timestamps at least, even while they advance slower than time."""
+_HINT: Final = (
+    "Give each cluster a place of its own. If this cluster has replaced the other one, as after a restore,"
+    " make one backup with `shardforge backup create --take-over`."
+)
+
+log = logging.getLogger("shardforge.backup")
+
+
+class Claim(msgspec.Struct, frozen=True):
+    """A cluster's claim to a place."""
+
+    cluster: str
+    """Empty: a node of release 0.4.0 was asked, which does not tell the id. Any cluster may claim the place then."""
+
+
+class ForeignPlaceError(QueryError):
+    """The place belongs to another cluster. Trying again does not help."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, "55000", hint=_HINT)
+
+
+async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take_over: bool) -> int:
+    """Let a cluster write to a place, and return the number of its claim. `backups` were listed before `held`.
+
+    Raises: ForeignPlaceError.
+    """
+    claims, owner = await _owner(archive, backups)
+    if take_over:
+        _check_order(backups, held)
+    elif owner and not _is(owner, backups, held):
+        raise ForeignPlaceError(f"the place holds the backups of another cluster, {owner}")
+    elif _has_twin(backups, held):
+        raise ForeignPlaceError("the place has a backup that this cluster did not make, but a copy of its disks did")
+    elif backups and not owner and not (held.last or held.full):
+        log.warning("this cluster does not know the backups there, which name no cluster: the place is its own now")
+    if owner == held.cluster and (claims or not owner):
+        return claims
+    if owner and not held.cluster and not take_over:
+        return claims
+    await archive.write(_name(claims + 1), Claim(held.cluster), once=True)
+    if await archive.document(_name(claims + 1), Claim) != Claim(held.cluster):
+        raise ForeignPlaceError("another cluster has just taken the place")
+    return claims + 1
+
+
+async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
+    """Raises: ForeignPlaceError if another cluster has taken the place since `admit` returned `claim`."""
+    later = await archive.document(_name(claim + 1), Claim)
+    if isinstance(later, Claim) and cluster and later.cluster != cluster:
+        raise ForeignPlaceError(f"cluster {later.cluster} has taken the place over")
+
+
+async def _owner(archive: Archive, backups: Sequence[Backup]) -> tuple[int, str]:
+    """The number of the last claim, and its cluster. Where that is lost, the newest backup tells the cluster."""
+    last: Claim | str | None = None
+    for number in count():
+        found = await archive.document(_name(number + 1), Claim)
+        if found is None:
+            break
+        last = found
+    if isinstance(last, Claim):
+        return number, last.cluster
+    return number, next((backup.cluster for backup in reversed(backups) if backup.cluster), "")
+
+
+def _is(owner: str, backups: Sequence[Backup], held: Held) -> bool:
+    """Whether the cluster is the owner. One that does not tell its id must remember a backup of the owner."""
+    if held.cluster:
+        return held.cluster == owner
+    return any(backup.until in (held.last, held.full) and backup.cluster in ("", owner) for backup in backups)
+
+
+def _has_twin(backups: Sequence[Backup], held: Held) -> bool:
+    """Whether a backup with the cluster's id is newer than any that the cluster has made."""
+    recent = max(held.newest, held.timestamp - _REMEMBERED_US)
+    return any(backup.cluster and backup.cluster == held.cluster and backup.until > recent for backup in backups)
+
+
+def _check_order(backups: Sequence[Backup], held: Held) -> None:
+    """A restore takes the backup with the latest timestamp, which has to be one of the new owner."""
+    if backups and backups[-1].until >= held.timestamp:
+        message = f"backup {backups[-1].id} is newer than the present by this cluster's clock"
+        raise QueryError(message, "55000", hint="Set the clocks right, or choose another place.")
+
+
+def _name(number: int) -> str:
+    return f"cluster-{number:06}"

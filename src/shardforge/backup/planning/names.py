@@ -1,0 +1,96 @@
+"""Names in a living database, for the objects of a backup."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import count
+
+from shardforge.sql.catalog.descriptors import (
+    CompositeType,
+    Domain,
+    Enum,
+    Extension,
+    RangeType,
+    Routine,
+    Schema,
+    Sequence,
+    Table,
+    UserType,
+    View,
+)
+from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.object_names import WORDS
+from shardforge.sql.catalog.routines import signature
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
+from shardforge.sql.stored.chosen_names import NAME_MAX
+
+InSchema = Table | View | Sequence | UserType | Extension | Routine | NamedObject
+Object = InSchema | Schema
+
+_WORDS: Mapping[type, str] = {
+    **WORDS,
+    **dict.fromkeys((Enum, Domain, RangeType, CompositeType), "type"),
+    Table: "table",
+    View: "view",
+    Sequence: "sequence",
+    Extension: "extension",
+    Routine: "function",
+    Schema: "schema",
+}
+
+
+def described(found: Object) -> str:
+    """An object as a notice names it."""
+    word = "materialized view" if isinstance(found, Table) and found.query is not None else _WORDS[type(found)]
+    return f'{word} "{found.name}"'
+
+
+def cut(name: str, ending: str = "") -> str:
+    """A name with an ending, shortened so that both fit into an identifier."""
+    return name.encode()[: NAME_MAX - len(ending)].decode(errors="ignore") + ending
+
+
+class Names:
+    """The names that a living database has, and those that a restore has given out."""
+
+    def __init__(self, inside: CatalogSnapshot, schemas: Mapping[int, Schema]) -> None:
+        """`schemas` are those of the backup, whose oids all arguments have."""
+        self._inside = inside
+        self._schemas = schemas
+        self._taken: set[tuple[type | None, int, str]] = set()
+
+    def schema(self, old: int) -> Schema | None:
+        """The living schema with the name of one in the backup."""
+        found = self._schemas.get(old)
+        return self._inside.schema_by_id(old) if found is None else self._inside.schema_by_name(found.name)
+
+    def living(self, like: InSchema, name: str) -> Relation | InSchema | None:
+        """The living object that would be in the way of one with that name. A routine has the living types."""
+        inside, schema = self._inside, self.schema(like.schema_id)
+        if schema is None:
+            return None
+        if isinstance(like, Routine):
+            others = (known.routine for known in inside.routines.named(name) if known.routine.schema_id == schema.id)
+            wanted = signature(like).removeprefix(like.name)
+            return next((other for other in others if signature(other) == name + wanted), None)
+        if isinstance(like, NamedObject):
+            return inside.objects.named(type(like), schema.id, name)
+        return inside.relation_in(schema, name) or inside.type_in(schema, name)
+
+    def is_free(self, like: InSchema, name: str) -> bool:
+        """Whether an object of that kind and schema can get the name."""
+        return _key(like, name) not in self._taken and self.living(like, name) is None
+
+    def take(self, like: InSchema, wanted: str) -> str:
+        """Give out the name, or that name with the first number that makes it free."""
+        names = (cut(wanted, str(number or "")) for number in count())
+        name = next(name for name in names if self.is_free(like, name))
+        self._taken.add(_key(like, name))
+        return name
+
+
+def _key(like: InSchema, name: str) -> tuple[type | None, int, str]:
+    """Relations and types share their names. Each other kind has its own."""
+    if isinstance(like, Routine):
+        return Routine, like.schema_id, name + signature(like).removeprefix(like.name)
+    return type(like) if isinstance(like, NamedObject) else None, like.schema_id, name

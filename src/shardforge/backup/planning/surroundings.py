@@ -1,0 +1,263 @@
+"""The objects that restored tables use: types, functions, collations, sequences, and the relations of their queries.
+
+A living object of the same name is *lent* to the tables if it means the same as it did in the backup. Otherwise the
+backup's is restored beside it. Only a relation cannot be restored that way, and an extension.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from shardforge.backup.planning.names import InSchema, Names, Object, described
+from shardforge.sql.catalog.copying.references import Kind, MissingError, Reference, references, rewritten
+from shardforge.sql.catalog.descriptors import (
+    FIRST_USER_OID,
+    Column,
+    CompositeType,
+    Domain,
+    Enum,
+    Extension,
+    RangeType,
+    Routine,
+    RowType,
+    Schema,
+    Sequence,
+    Table,
+    View,
+    fields_of,
+)
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
+from shardforge.sql.catalog.typenames import type_below
+from shardforge.sql.pgdata import EXTENSION_OIDS, extension_of
+
+S = TypeVar("S", bound=Struct)
+
+_SYSTEM_DOMAINS: Final = frozenset(domain.id for domain in INFORMATION_DOMAINS)
+_NO_NAMESAKE: Final = -4
+"""Stands for a missing object in a comparison. No type has this oid, nor one of the three after it."""
+_OF_ROUTINE: Final = (
+    "kind language source library parameters result_type result_domain returns_set strict volatility settings aggregate"
+).split()
+"""The fields that decide what a routine returns."""
+_WITHOUT_MEANING: Final = frozenset({"id", "schema_id", "owner", "version", "comment"})
+
+
+def is_built_in(oid: int) -> bool:
+    """Whether every database has the object with this oid."""
+    return (oid < FIRST_USER_OID and oid not in EXTENSION_OIDS) or oid in _SYSTEM_DOMAINS
+
+
+class Surroundings:
+    """Decides what stands for each object that the restored ones use. All oids are those of the backup."""
+
+    def __init__(
+        self,
+        inside: CatalogSnapshot,
+        names: Names,
+        holders: Mapping[int, Object],
+        own: Collection[int],
+        renamed: Collection[int],
+    ) -> None:
+        """`holders` has the backup's object for each oid. Those of `own` are restored, some of them `renamed`."""
+        self._inside = inside
+        self._names = names
+        self._holders = holders
+        self._own = own
+        self._renamed = renamed
+        self._restorable: dict[int, bool] = {}
+        self._lendable: dict[int, bool] = {}
+        self.made: dict[int, Object] = {}
+        """The objects that are restored for the tables, under the names that they get."""
+        self.lent: dict[int, int] = {}
+        """The living oids of the objects that are lent."""
+        self.namesakes: dict[int, int] = {}
+        """The living oids of the objects that stored queries name."""
+        self.notices: list[str] = []
+
+    def has(self, reference: Reference) -> bool:
+        """Whether a restored object can keep a reference."""
+        kind, oid = reference
+        if kind is Kind.LINK:
+            return oid in self._own
+        if kind not in (Kind.USE, Kind.NAMED) or is_built_in(oid):
+            return True
+        if oid in self._own:
+            return kind is Kind.USE or oid not in self._renamed
+        if oid not in self._holders:
+            return oid in EXTENSION_OIDS and self._inside.has_type(oid)
+        if kind is Kind.USE:
+            return self._can_lend(oid) or self._can_restore(oid)
+        if self._namesake(oid) is not None:
+            return self._answers_to_its_name(oid)
+        found = self._holders[oid]
+        if isinstance(found, Schema) or (isinstance(found, Routine) and (found.operators or found.casts)):
+            return False  # the query may call the function by an operator, which is not restored
+        return self._names.is_free(self._as_living(found), found.name) and self._can_restore(oid)
+
+    def describe(self, oid: int) -> str:
+        """An object that is missing, as a message names it."""
+        if oid in EXTENSION_OIDS:
+            return f'extension "{extension_of(oid)}"'
+        found = self._holders.get(oid)
+        if isinstance(found, Table | View) and oid == found.type_oid:
+            return f'the row type of "{found.name}" as it was then'
+        return "an object that was gone already" if found is None else f"{described(found)} as it was then"
+
+    def provide(self, user: Object) -> None:
+        """Lend or restore all that an object uses. Raises: MissingError for a reference that it cannot keep."""
+        for reference in references(user):
+            kind, oid = reference
+            if oid in self._own:
+                continue
+            if not self.has(reference):
+                raise MissingError(reference)
+            if kind not in (Kind.PLACE, Kind.USE, Kind.NAMED) or oid not in self._holders:
+                continue
+            if kind is Kind.NAMED and (namesake := self._namesake(oid)) is not None:
+                self.namesakes[oid] = namesake
+            elif self._can_lend(oid):
+                self.lent[oid] = self._namesake(oid) or oid
+            elif oid not in self.made:
+                self._restore(self._holders[oid])
+
+    def _restore(self, old: Object) -> None:
+        new = _alone(old)
+        if not isinstance(new, Schema):
+            new = replace(new, name=self._names.take(self._as_living(new), new.name))
+        if isinstance(new, RangeType):
+            new = replace(new, multirange=self._names.take(new, new.multirange))
+        if new.name == old.name:
+            self.notices.append(f"{described(old)} is restored too")
+        else:
+            self.notices.append(f'{described(old)} has changed: the table\'s is restored as "{new.name}"')
+        self.made[old.id] = new
+        self.provide(new)
+
+    def _can_restore(self, oid: int) -> bool:
+        if oid not in self._restorable:
+            found = self._holders[oid]
+            self._restorable[oid] = not isinstance(found, Table | View | Extension)  # in case it needs itself
+            self._restorable[oid] = self._restorable[oid] and all(map(self.has, references(_alone(found))))
+        return self._restorable[oid]
+
+    # ---- comparing with living objects -----------------------------------------------------------
+
+    def _can_lend(self, oid: int) -> bool:
+        """Whether a living object is the same, and so is all that it is made of."""
+        if oid not in self._lendable:
+            seen, waiting = {oid}, [oid]
+            while waiting and self._is_same(waiting[-1]):
+                below = self._below(waiting.pop()) - seen
+                seen |= below
+                waiting += below
+            self._lendable[oid] = not waiting
+        return self._lendable[oid]
+
+    def _below(self, oid: int) -> set[int]:
+        """The backup's objects that give one its meaning."""
+        found = self._holders[oid]
+        if not isinstance(found, Table | View):
+            used = {other for kind, other in references(_alone(found)) if kind is Kind.USE}
+        elif oid == found.type_oid:
+            used = set().union(*(type_below(column.type_oid) for column in fields_of(found)))
+        else:
+            used = set()
+        return {other for other in used if other in self._holders and not is_built_in(other)}
+
+    def _is_same(self, oid: int) -> bool:
+        """Whether a living object has the name of one, and takes all its values or gives the same results."""
+        found = self._holders[oid]
+        if oid in self._own or self._namesake(oid) is None:
+            return False
+        if isinstance(found, Schema | Sequence) or (isinstance(found, Table | View) and oid != found.type_oid):
+            return True
+        old = self._as_living(found)
+        return _is_alike(old, self._names.living(old, old.name))
+
+    def _answers_to_its_name(self, oid: int) -> bool:
+        """Whether a stored query works with the living object that has the name of one."""
+        found = self._holders[oid]
+        if isinstance(found, Routine):
+            routine = self._as_living(found)
+            known = self._names.living(routine, routine.name)
+            return isinstance(known, Routine) and known.result_type == routine.result_type
+        if isinstance(found, Table | View) and oid == found.id:
+            known = self._names.living(found, found.name)
+            assert isinstance(known, Table | View), "it has a namesake"
+            wanted, there = fields_of(self._as_living(found)), fields_of(known)
+            return [_column(one) for one in wanted] == [_column(one) for one in there[: len(wanted)]]
+        return self._can_lend(oid)
+
+    def _namesake(self, oid: int) -> int | None:
+        """The oid of the living object with the name and the kind of one."""
+        found = self._holders[oid]
+        if isinstance(found, Schema):
+            schema = self._names.schema(oid)
+            return None if schema is None else schema.id
+        if isinstance(found, Routine):
+            found = replace(found, parameters=tuple(map(self._as_living, found.parameters)))
+        known = self._names.living(found, found.name)
+        if known is None or type(known) is not type(found) or known.name != found.name:
+            return None
+        if oid == found.id:
+            return known.id
+        if isinstance(found, Table | View) and isinstance(known, Table | View) and oid == found.type_oid:
+            return known.type_oid
+        if isinstance(found, Table) and isinstance(known, Table):
+            name = next((index.name for index in found.indexes if index.id == oid), None)
+            return next((index.id for index in known.indexes if index.name == name), None)
+        return None
+
+    def _as_living(self, found: S) -> S:
+        """An object or a part of one, with the oids of the namesakes of what it uses."""
+
+        def new_oid(reference: Reference) -> int:
+            kind, oid = reference
+            if kind not in (Kind.USE, Kind.FORMER) or oid not in self._holders or is_built_in(oid):
+                return oid
+            if isinstance(self._holders[oid], Routine) and not isinstance(found, InSchema):
+                return oid  # a parameter's default is no part of a signature, and may call its own routine
+            return self._namesake(oid) or _NO_NAMESAKE
+
+        return rewritten(found, new_oid)[0]
+
+
+def _alone(found: Object) -> Object:
+    """An object without what would change the living database's other objects or statements."""
+    if isinstance(found, Routine):
+        return replace(found, operators=(), casts=())
+    if isinstance(found, Sequence):
+        return replace(found, owned_by=None, identity=False)
+    return replace(found, extension="") if isinstance(found, Domain) else found
+
+
+def _is_alike(old: InSchema, known: object) -> bool:
+    """Whether a living object can stand for an old one of its kind, which has living oids."""
+    if isinstance(old, Enum) and isinstance(known, Enum):
+        return {(one.name, one.order) for one in old.labels} <= {(one.name, one.order) for one in known.labels}
+    if isinstance(old, RangeType) and isinstance(known, RangeType):
+        return old.subtype == known.subtype
+    if isinstance(old, Domain) and isinstance(known, Domain):
+        return _rules(old) == _rules(known)
+    if isinstance(old, Table | View | CompositeType) and isinstance(known, Table | View | CompositeType):
+        return _fields(old) == _fields(known)
+    fields = _OF_ROUTINE if isinstance(old, Routine) else set(old.__struct_fields__) - _WITHOUT_MEANING
+    return all(getattr(old, field) == getattr(known, field) for field in fields)
+
+
+def _rules(domain: Domain) -> tuple[object, ...]:
+    checks = {check.expression for check in domain.checks}
+    return domain.type_oid, domain.typmod, domain.parent, domain.not_null, domain.collation, checks
+
+
+def _column(column: Column) -> tuple[object, ...]:
+    return column.id, column.name, column.type_oid
+
+
+def _fields(row: RowType) -> list[tuple[object, ...]]:
+    return [(one.name, one.type_oid, one.typmod, one.domain, one.collation) for one in fields_of(row)]

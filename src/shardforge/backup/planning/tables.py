@@ -1,0 +1,280 @@
+"""A table of a backup as a copy that shares nothing with a living table.
+
+The copy is a *family*: the table, its partitions or the tables that inherit from it, and their sequences and
+statistics. Links inside the family stay. Each link to another object is cut, and a notice tells of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from copy import deepcopy
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from shardforge.backup.planning.names import Names, Object, cut, described
+from shardforge.backup.planning.surroundings import Surroundings
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.copying.references import (
+    Kind,
+    MissingError,
+    Omission,
+    Reference,
+    own_oids,
+    pruned,
+    references,
+)
+from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Policy, Schema, Table, View
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.inheritance import Descent, Inheritance
+from shardforge.sql.catalog.named_objects import ExtendedStatistics
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import deparse_statement
+from shardforge.sql.parse.statements import parse_query
+
+Member = Table | SequenceDescriptor | ExtendedStatistics
+
+
+class TableCopy(NamedTuple):
+    """The objects that the restore of a table makes. They have their new names, and still the backup's oids."""
+
+    made: list[Object]
+    lent: dict[int, int]
+    namesakes: dict[int, int]
+    """These two are as in `Surroundings`."""
+    notices: list[str]
+
+
+def table_copy(objects: Sequence[Object], inside: CatalogSnapshot, wanted: str, name: str) -> TableCopy:
+    """Plan the restore of one of a database's `objects` into a living database. An empty `name` keeps the table's.
+
+    Raises: QueryError 42P01 if there is no such table, 42P07 if the name is taken, 42704 if the table cannot be there.
+    """
+    return _Family(objects, inside, wanted, name).copy()
+
+
+class _Family:
+    """A table of a backup, with all that comes with it."""
+
+    def __init__(self, objects: Sequence[Object], inside: CatalogSnapshot, wanted: str, name: str) -> None:
+        self._objects = objects
+        self._schemas = {found.id: found for found in objects if isinstance(found, Schema)}
+        self._holders = {oid: found for found in objects for oid in own_oids(found)}
+        self._names = Names(inside, self._schemas)
+        self._notices: list[str] = []
+        self._root = root = self._table_named(wanted)
+        self._name = cut(name) or root.name
+        if not self._names.is_free(root, self._name):
+            hint = f"Give it another name: --as {self._name}_restored"
+            raise QueryError(f'relation "{self._name}" is there already', "42P07", hint=hint)
+        self._tables = self._with_descendants()
+        self._members: list[Member] = [*self._tables.values(), *self._belongings()]
+        self._new_names = {one.id: self._names.take(one, self._wanted_name(one)) for one in self._members}
+        self._own = {oid for one in self._members for oid in own_oids(one)}
+        renamed = {oid for one in self._members if self._new_names[one.id] != one.name for oid in own_oids(one)}
+        self._around = Surroundings(inside, self._names, self._holders, self._own, renamed)
+
+    def copy(self) -> TableCopy:
+        """The plan. Raises: QueryError 42704."""
+        around, made = self._around, []
+        try:
+            for member in self._members:
+                new = self._table(member) if isinstance(member, Table) else self._belonging(member)
+                if new is not None:
+                    around.provide(new)
+                    made.append(new)
+        except MissingError as error:
+            message = f"the table needs {around.describe(error.reference.oid)}"
+            raise QueryError(message, "42704", hint="Restore the whole database under another name.") from None
+        notices = dict.fromkeys([*self._notices, *around.notices, *self._left_behind()])
+        return TableCopy([*around.made.values(), *made], around.lent, around.namesakes, list(notices))
+
+    # ---- who belongs to it -----------------------------------------------------------------------
+
+    def _table_named(self, wanted: str) -> Table:
+        schema, _, name = wanted.rpartition(".")
+        for found in self._objects:
+            place = self._schemas.get(found.schema_id) if isinstance(found, Table) and found.name == name else None
+            if place is not None and place.name == (schema or "public"):
+                assert isinstance(found, Table), "only a table has a place here"
+                return found
+        raise QueryError(f'the backup has no table "{wanted}" at that moment', "42P01")
+
+    def _with_descendants(self) -> dict[int, Table]:
+        """The tables whose rows a query of the table shows."""
+        found: dict[int, Table] = {}
+        waiting: list[Object] = [self._root]
+        for table in waiting:
+            if isinstance(table, Table) and table.id not in found:
+                found[table.id] = table
+                children = () if table.inheritance is None else table.inheritance.children
+                waiting += [self._holders[oid] for oid in (*table.partitions, *children)]
+        return found
+
+    def _belongings(self) -> Iterator[Member]:
+        """The sequences and statistics of the tables."""
+        drawn = self._drawn_from() if self._name != self._root.name else {}
+        for found in self._objects:
+            if isinstance(found, SequenceDescriptor | ExtendedStatistics) and self._is_linked(found):
+                yield found
+            elif isinstance(found, SequenceDescriptor) and found.id in drawn:
+                # Under its old name a table takes its old place, and must not repeat the numbers of other tables.
+                # A copy beside it must not use up theirs.
+                table, column = drawn[found.id]
+                yield replace(found, schema_id=table.schema_id, owned_by=(table.id, column.id), identity=False)
+
+    def _is_linked(self, found: Object) -> bool:
+        return any(kind is Kind.LINK and oid in self._tables for kind, oid in references(found))
+
+    def _drawn_from(self) -> dict[int, tuple[Table, Column]]:
+        """The first column that uses an object, by the object's oid."""
+        found: dict[int, tuple[Table, Column]] = {}
+        for table in self._tables.values():
+            for column in table.columns:
+                for kind, oid in references(column):
+                    if kind is Kind.USE:
+                        found.setdefault(oid, (table, column))
+        return found
+
+    def _wanted_name(self, member: Member) -> str:
+        """The tables below a copy are named after it."""
+        old = self._root.name
+        if not isinstance(member, Table) or self._name == old:
+            return member.name
+        return self._name + (member.name.removeprefix(old) if member.name.startswith(old) else f"_{member.name}")
+
+    # ---- the copies ------------------------------------------------------------------------------
+
+    def _belonging(self, old: SequenceDescriptor | ExtendedStatistics) -> Object | None:
+        new = replace(old, name=self._new_names[old.id])
+        missing = next((one for one in references(new) if not self._around.has(one)), None)
+        if missing is not None:
+            self._notices.append(f"{described(old)} is left out: it needs {self._around.describe(missing.oid)}")
+            return None
+        if old is not self._holders[old.id]:
+            self._notices.append(f'{described(old)} is not shared: the copy has its own, "{new.name}"')
+        return new
+
+    def _table(self, old: Table) -> Table:
+        """Raises: MissingError."""
+        new, omissions = pruned(replace(old, triggers=(), rules=(), policies=()), self._around.has)
+        self._notices += [notice for omission in omissions for notice in self._told(old, omission)]
+        # Triggers and rules would write to living tables, which their texts name.
+        self._notices += [f'trigger "{one.name}" is left out' for one in old.triggers if one.parent not in self._own]
+        self._notices += [f'rule "{one.name}" is left out' for one in old.rules]
+        name = self._new_names[old.id]
+        if name != old.name and old is not self._root:
+            self._notices.append(f'{described(old)} comes with it, as "{name}"')
+        new = self._with_free_names(old, replace(new, name=name, policies=self._policies(old)))
+        query = None if new.query is None else replace(new.query, name=name)
+        return replace(new, query=query, populated=new.populated or query is None, inheritance=self._inheritance(new))
+
+    def _told(self, table: Table, omission: Omission) -> Iterator[str]:
+        """The notice for what a table has lost. A link that only mirrors another one has none."""
+        holder, field, value, cause = omission
+        needs = f"it needs {self._around.describe(cause.oid)}"
+        if isinstance(value, ForeignKey | Index) and value.parent in self._own:
+            return
+        if isinstance(value, ForeignKey):
+            yield f'foreign key "{value.name}" is left out: its rows may not be in the other table'
+        elif isinstance(value, Check | Index):
+            yield f'{"index" if isinstance(value, Index) else "check constraint"} "{value.name}" is left out: {needs}'
+        elif isinstance(holder, Column):
+            yield f'the default of column "{holder.name}" is left out: {needs}'
+        elif field == "query":
+            yield f"{described(table)} comes as a plain table: {needs}"
+        elif field == "bound":
+            parent = described(self._holders[cause.oid])
+            yield f"{described(table)} is no partition of {parent} any more: ATTACH PARTITION makes it one again"
+        elif field == "parents":
+            parent = described(self._holders[cause.oid])
+            yield f"{described(table)} does not inherit from {parent} any more: INHERIT makes it do so again"
+        elif cause.kind is not Kind.LINK:
+            yield f'"{field}" of {described(table)} is left out: {needs}'
+
+    def _with_free_names(self, old: Table, new: Table) -> Table:
+        """The copy with names for its indexes that no living relation has. Comments follow their constraints."""
+        names = {index.name: self._names.take(new, index.name) for index in new.indexes if index.name}
+        gone = old.constraint_names() - new.constraint_names()
+        return replace(
+            new,
+            indexes=tuple(replace(index, name=names.get(index.name, "")) for index in new.indexes),
+            constraint_comments={names.get(k, k): text for k, text in old.constraint_comments.items() if k not in gone},
+        )
+
+    def _inheritance(self, table: Table) -> Inheritance | None:
+        """A table's place among the parents that it still has. What none of them gives it is its own."""
+        place = table.inheritance or Inheritance()
+        if not place.parents and not place.children:
+            return None
+        parents = [self._tables[oid] for oid in place.parents]
+        columns = [column.name for parent in parents for column in parent.columns if not column.dropped]
+        checks = [check.name for parent in parents for check in parent.checks if not check.no_inherit]
+        return replace(
+            place,
+            columns=_descents(place.columns, {one.id: columns.count(one.name) for one in table.columns}),
+            checks=_descents(place.checks, {one.oid: checks.count(one.name) for one in table.checks}),
+        )
+
+    def _policies(self, table: Table) -> tuple[Policy, ...]:
+        """The policies that the copy can have. They never show a row that all policies together have hidden."""
+        kept = []
+        for policy in table.policies:
+            try:
+                kept.append(replace(policy, using=self._query(policy.using), check=self._query(policy.check)))
+            except MissingError as error:
+                needed = self._around.describe(error.reference.oid)
+                self._notices.append(f'policy "{policy.name}" is left out: it needs {needed}')
+                if not policy.permissive:
+                    self._notices.append(f"all policies of {described(table)} are left out: that one restricts them")
+                    return ()
+        return tuple(kept)
+
+    def _query(self, query: View | None) -> View | None:
+        """The query of a policy over the copies. Their old names stay as aliases, as they do after a rename.
+
+        Raises: MissingError.
+        """
+        if query is None:
+            return None
+        pruned(query, lambda reference: reference.oid in self._tables or self._around.has(reference))
+        tables = (self._tables[oid] for oid in query.depends_on if oid in self._tables)
+        renamed = {(self._schemas[t.schema_id].name, t.name): t.id for t in tables if self._new_names[t.id] != t.name}
+        if not renamed:
+            return query
+        tree, aliases = deepcopy(parse_query(query.query)), set(query.former_names)
+        for node in _nodes(tree, "ColumnRef"):
+            qualifier = tuple(field.get("String", {}).get("sval") for field in node["fields"][:-1])[-2:]
+            if qualifier in renamed:  # an alias has no schema
+                raise MissingError(Reference(Kind.NAMED, renamed[qualifier]))
+        for node in _nodes(tree, "RangeVar"):
+            if (oid := renamed.get((node.get("schemaname", ""), node["relname"]))) is not None:
+                if "alias" not in node:
+                    node["alias"] = {"aliasname": node["relname"]}
+                    aliases.add(node["relname"])
+                node["relname"] = self._new_names[oid]
+        return replace(query, query=deparse_statement(tree), former_names=tuple(sorted(aliases)))
+
+    def _left_behind(self) -> Iterator[str]:
+        """The notices for the backup's other objects that have named a table of the family."""
+        for found in self._objects:
+            if found.id in self._own or found.id in self._around.made:
+                continue
+            for key in found.foreign_keys if isinstance(found, Table) else ():
+                if key.target in self._tables and not key.parent:
+                    yield f'foreign key "{key.name}" of {described(found)} does not refer to the restored table'
+            part = found.query if isinstance(found, Table) else found
+            if part is not None and any(oid in self._tables for _, oid in references(part)):
+                yield f"{described(found)} does not refer to the restored table"
+
+
+def _descents(old: Mapping[int, Descent], parents: Mapping[int, int]) -> dict[int, Descent]:
+    return {key: Descent(parents[key], descent.local) for key, descent in old.items() if parents.get(key)}
+
+
+def _nodes(tree: Any, kind: str) -> Iterator[dict[str, Any]]:
+    """The nodes of one kind in a parse tree."""
+    if isinstance(tree, dict) and kind in tree:
+        yield tree[kind]
+    for inner in tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ():
+        yield from _nodes(inner, kind)

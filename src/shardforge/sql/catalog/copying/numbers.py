@@ -1,0 +1,90 @@
+"""Gives restored or copied objects new oids, in descriptors and in stored text, since the old oids may be taken.
+
+Only `renumber` waits, for new oids. `pairs` does the same for keys and rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Protocol, TypeVar
+
+from msgspec.structs import replace
+
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, ROW_OIDS, range_type_oid, subtype_of
+from shardforge.sql.catalog.copying.references import Kind, MissingError, Reference, own_oids, pruned, rewritten
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Schema, Table
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.inheritance import Inheritance
+from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.sql.catalog.usertypes import base_of
+
+D = TypeVar("D", bound=Descriptor)
+
+
+class Numbers:
+    """New oids by old ones; those that are not there stay."""
+
+    def __init__(self, oids: Mapping[int, int], namesakes: Mapping[int, int] | None = None) -> None:
+        """`namesakes`: the objects that stored queries mean by their names, where these are others."""
+        self._oids = oids
+        self._namesakes = namesakes or {}
+
+    def of(self, oid: int) -> int:
+        """The new oid of an object, also of the array over a type."""
+        if oid >= ROW_OIDS.start:
+            base = base_of(oid)
+            return self._oids.get(base, base) + oid - base
+        return self._oids.get(oid, oid)
+
+    def _new_oid(self, reference: Reference) -> int:
+        namesake = self._namesakes.get(reference.oid) if reference.kind is Kind.NAMED else None
+        return namesake or self._oids.get(reference.oid, reference.oid)
+
+    def descriptor(self, found: D) -> D:
+        """An object's descriptor with new oids. Its stored rows and entries get the numbers of these."""
+        new, _ = rewritten(found, self._new_oid)
+        if isinstance(new, Table):
+            indexes = tuple(replace(index, number=1 if index.primary else index.id) for index in new.indexes)
+            return replace(new, storage_id=new.id, indexes=indexes, readable_from={})
+        return replace(new, storage_id=new.id) if isinstance(new, SequenceDescriptor) else new
+
+
+def lasting(objects: Sequence[D]) -> list[D]:
+    """The objects of a database that a copy of it has: no temporary ones, no subscription, and no link to either.
+
+    Two subscribers of one slot would each miss what the other has confirmed.
+    """
+    temporary = {found.id for found in objects if isinstance(found, Schema) and found.temporary_session}
+    left = [
+        found
+        for found in objects
+        if not isinstance(found, Subscription) and temporary.isdisjoint((found.id, getattr(found, "schema_id", 0)))
+    ]
+    inside = {oid for found in left for oid in own_oids(found)}
+    copied: list[D] = []
+    for found in left:
+        with suppress(MissingError):  # it belongs to an object that is left out, as the statistics of a table do
+            new, _ = pruned(found, lambda reference: reference.kind is not Kind.LINK or reference.oid in inside)
+            if isinstance(new, Table) and new.inheritance == Inheritance():
+                new = replace(new, inheritance=None)
+            copied.append(new)
+    return copied
+
+
+class OidSource(Protocol):
+    """A source of new oids, such as the catalog's store."""
+
+    async def new_oid(self) -> int: ...
+
+
+async def renumber(source: OidSource, found: Descriptor, oids: dict[int, int]) -> None:
+    """Add new oids for an object and its parts."""
+    for oid in own_oids(found):
+        if oid >= FIRST_USER_OID and oid not in oids:
+            new = await source.new_oid()
+            kind = next((known for known in (ENUM_OIDS, DOMAIN_OIDS, COMPOSITE_OIDS, ROW_OIDS) if oid in known), None)
+            if oid in RANGE_OIDS:
+                new = range_type_oid(subtype_of(oid), new)
+            oids[oid] = new if kind is None else kind.start + 2 * new

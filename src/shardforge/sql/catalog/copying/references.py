@@ -1,0 +1,384 @@
+"""The oids in descriptors: which fields hold them, and what each one means. PURE.
+
+`FIELDS` is the only list of them. Whoever copies an object finds, replaces and removes its oids through that list.
+A test fails while a descriptor has a field that is neither declared here nor known to hold no oid.
+
+The shape of a field also says what happens when a copy cannot have the object that an oid names. The nearest `_some`,
+`_keyed` or `_optional` around the oid then leaves its value out. Without one, the whole object cannot be copied.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from shardforge.encoding.storedtypes import ROW_OIDS
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.catalog import descriptors as d
+from shardforge.sql.catalog import named_objects as named
+from shardforge.sql.catalog.collations import own_oid, renumbered
+from shardforge.sql.catalog.extensions import STORED_EXTENSION
+from shardforge.sql.catalog.grants import DefaultPrivileges, Grant, Membership
+from shardforge.sql.catalog.inheritance import Inheritance
+from shardforge.sql.catalog.operator_classes import class_of
+from shardforge.sql.catalog.partitioning import PartitionBound, PartitionColumn, Partitioning
+from shardforge.sql.catalog.replication.descriptors import Publication, PublishedSchema, PublishedTable, Subscription
+from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
+from shardforge.sql.catalog.routines import STORED_ROUTINE
+from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.typenames import STORED_DOMAIN, STORED_FIELD, stored_field
+from shardforge.sql.catalog.usertypes import base_of
+from shardforge.sql.pgdata import extensions
+from shardforge.sql.types.registry import STORED_COMPOSITE, STORED_ENUM, STORED_RANGE
+
+S = TypeVar("S", bound=Struct)
+
+
+class Kind(enum.Enum):
+    """What an oid means to the descriptor that holds it."""
+
+    OWN = enum.auto()
+    """The object itself, or one of its parts."""
+    PLACE = enum.auto()
+    """The schema or database that it is in."""
+    OWNER = enum.auto()
+    GRANT = enum.auto()
+    """A role that has or gave a right on the object."""
+    ROLE = enum.auto()
+    """Any other role."""
+    LINK = enum.auto()
+    """An object that changes or goes with this one, such as a partition. A copy may be linked only to copies."""
+    USE = enum.auto()
+    """An object that this one needs, such as a type. A copy may use a living one."""
+    NAMED = enum.auto()
+    """The same, but a stored query spells its name. So no object of another name can take its place."""
+    FORMER = enum.auto()
+    """An object that only dropped columns and old rows have used. It may be gone."""
+
+
+ROLES: Final = frozenset({Kind.OWNER, Kind.GRANT, Kind.ROLE})
+
+
+class Reference(NamedTuple):
+    """An oid in a descriptor. An array or a multirange is named by the oid of its type's descriptor."""
+
+    kind: Kind
+    oid: int
+
+
+class MissingError(LookupError):
+    """An object cannot be without one that it names."""
+
+    def __init__(self, reference: Reference) -> None:
+        super().__init__(reference)
+        self.reference = reference
+
+
+class Omission(NamedTuple):
+    """A value that was left out of a field, and the reference for which it was."""
+
+    holder: Struct
+    field: str
+    value: object
+    cause: Reference
+
+
+class _Walk:
+    """One pass over a descriptor."""
+
+    def __init__(self, new_oid: Callable[[Reference], int | None]) -> None:
+        self._new_oid = new_oid
+        self._places: list[tuple[Struct, str]] = []
+        self.omissions: list[Omission] = []
+
+    @property
+    def holder(self) -> Any:
+        """The descriptor or part whose field is being read."""
+        return self._places[-1][0]
+
+    def oid(self, kind: Kind, oid: int) -> int:
+        """The oid in the copy. Raises: MissingError."""
+        if not oid:
+            return 0
+        if isinstance(self.holder, d.Column) and self.holder.dropped:
+            kind = Kind.FORMER
+        reference = Reference(kind, base_of(oid) if oid >= ROW_OIDS.start else oid)
+        new = self._new_oid(reference)
+        if new is None:
+            raise MissingError(reference)
+        return new + oid - reference.oid
+
+    def part(self, old: S) -> S:
+        """A descriptor, or a part of one, in the copy. Raises: MissingError."""
+        changed = {}
+        for field, shape in FIELDS[type(old)].items():
+            if not (value := getattr(old, field)):
+                continue
+            self._places.append((old, field))
+            try:
+                new = shape(self, value)
+            finally:
+                self._places.pop()
+            if new != value:
+                changed[field] = new
+        return replace(old, **changed) if changed else old
+
+    def attempt(self, shape: Shape, value: object) -> Any:
+        """The value in the copy; None if it is left out."""
+        before = len(self.omissions)
+        try:
+            return shape(self, value)
+        except MissingError as error:
+            self.omissions[before:] = [Omission(*self._places[-1], value, error.reference)]
+            return None
+
+
+Shape = Callable[[_Walk, Any], Any]
+"""Gives the value of a field in the copy. An empty value is never passed to it."""
+
+
+def rewritten(found: S, new_oid: Callable[[Reference], int | None]) -> tuple[S, list[Omission]]:
+    """A descriptor with other oids, and what it has lost where `new_oid` gives None. Raises: MissingError."""
+    yield_point()
+    walk = _Walk(new_oid)
+    return walk.part(found), walk.omissions
+
+
+def pruned(found: S, keeps: Callable[[Reference], bool]) -> tuple[S, list[Omission]]:
+    """A descriptor without the references that `keeps` rejects, and what it has lost. Raises: MissingError."""
+    return rewritten(found, lambda reference: reference.oid if keeps(reference) else None)
+
+
+def references(found: Struct) -> list[Reference]:
+    """All oids in a descriptor or in a part of one, each once, in the order of `FIELDS`."""
+    seen: dict[Reference, int] = {}
+    rewritten(found, lambda reference: seen.setdefault(reference, reference.oid))
+    return list(seen)
+
+
+def own_oids(found: Struct) -> list[int]:
+    """The oids of an object and of its parts."""
+    return [oid for kind, oid in references(found) if kind is Kind.OWN]
+
+
+# ---- shapes --------------------------------------------------------------------------------------
+
+
+def _oid(kind: Kind) -> Shape:
+    return lambda walk, oid: walk.oid(kind, oid)
+
+
+def _every(shape: Shape) -> Shape:
+    """A tuple that needs all its items."""
+    return lambda walk, items: tuple(shape(walk, item) for item in items)
+
+
+def _some(shape: Shape) -> Shape:
+    """A tuple that can do without any of its items."""
+    return lambda walk, items: tuple(new for item in items if (new := walk.attempt(shape, item)) is not None)
+
+
+def _at_least_one(shape: Shape) -> Shape:
+    """A tuple that can lose items, but would mean something else without any."""
+    return lambda walk, items: _some(shape)(walk, items) or _every(shape)(walk, items)
+
+
+def _optional(shape: Shape) -> Shape:
+    """A value that the object can do without. Its field is then as if it was never set."""
+    return lambda walk, value: walk.attempt(shape, value) or (0 if isinstance(value, int) else None)
+
+
+def _keyed(shape: Shape) -> Shape:
+    """A map whose keys are oids, and that can do without any of them."""
+    return lambda walk, items: {new: items[key] for key in items if (new := walk.attempt(shape, key)) is not None}
+
+
+def _values(shape: Shape) -> Shape:
+    """A map whose values hold oids."""
+    return lambda walk, items: {key: shape(walk, value) for key, value in items.items()}
+
+
+def _item(position: int, shape: Shape) -> Shape:
+    """A tuple with an oid at one position."""
+    return lambda walk, items: (*items[:position], shape(walk, items[position]), *items[position + 1 :])
+
+
+def _collation(walk: _Walk, kept: str) -> str:
+    return renumbered(kept, walk.oid(Kind.USE, oid)) if (oid := own_oid(kept)) else kept
+
+
+_SPELLINGS: Final = "|".join(map(re.escape, (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_EXTENSION)))
+_IN_TEXT: Final = re.compile(
+    r"(')(\d+)(?='::reg[a-z]+)"
+    r'|(pg_catalog\.")(\d+)(?=:[dn]:)'
+    rf"|({_SPELLINGS})(\d+)"
+    rf"|({re.escape(STORED_DOMAIN)}|{re.escape(STORED_ROUTINE)})(\d+_\d+)"
+)
+"""A prefix and the oids behind it: constants of the reg types, collations, types, and functions with their results."""
+
+
+def _text(walk: _Walk, stored: str) -> str:
+    def changed(match: re.Match[str]) -> str:
+        prefix, oids = (str(group) for group in match.groups() if group)
+        return prefix + "_".join(str(walk.oid(Kind.USE, int(oid))) for oid in oids.split("_"))
+
+    def field(match: re.Match[str]) -> str:
+        composite, place, type_oid, typmod = map(int, match.groups())
+        return stored_field(walk.oid(Kind.USE, composite), place, walk.oid(Kind.USE, type_oid), typmod)
+
+    if "pg_catalog." not in stored and "'::reg" not in stored:
+        return stored
+    return STORED_FIELD.sub(field, _IN_TEXT.sub(changed, stored))
+
+
+def _body(walk: _Walk, source: str) -> str:
+    """Only a body of SQL's standard is stored text. Any other is kept as its author wrote it."""
+    return _text(walk, source) if walk.holder.standard_body else source
+
+
+def _index_column(walk: _Walk, column: d.IndexColumn) -> d.IndexColumn:
+    """An index names its operator classes by words. One of an extension is a use of the extension's first oid."""
+    method = walk.holder.method
+    known = class_of(method, column) if column.operator_class or method != "btree" else None
+    if known is not None and known.extension:
+        walk.oid(Kind.USE, extensions()[known.extension].first)
+    return walk.part(column)
+
+
+def _storage(_: _Walk, number: object) -> object:
+    """A number of stored rows. `Numbers` derives the copy's from its new oids."""
+    return number
+
+
+# ---- the fields ----------------------------------------------------------------------------------
+
+_OWN, _PLACE, _LINK = _oid(Kind.OWN), _oid(Kind.PLACE), _oid(Kind.LINK)
+_OWNER, _GRANT, _ROLE = _oid(Kind.OWNER), _oid(Kind.GRANT), _oid(Kind.ROLE)
+_USE, _NAMED, _FORMER = _oid(Kind.USE), _oid(Kind.NAMED), _oid(Kind.FORMER)
+_PART: Final[Shape] = _Walk.part
+_OBJECT: Final = {"id": _OWN, "schema_id": _PLACE, "owner": _OWNER}
+_SECURABLE: Final = _OBJECT | {"acl": _some(_PART)}
+_RELATION: Final = _SECURABLE | {
+    "type_oid": _OWN,
+    "array_type_oid": _OWN,
+    "columns": _every(_PART),
+    "column_acls": _values(_some(_PART)),
+    "triggers": _some(_PART),
+    "rules": _some(_PART),
+}
+_KEY_COLUMN: Final = {"expression": _text, "type_oid": _USE, "collation": _collation}
+_QUERY: Final = {
+    "depends_on": _every(_NAMED),
+    "depends_on_columns": _every(_item(0, _NAMED)),
+    "depends_on_types": _every(_NAMED),
+}
+
+FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
+    d.Table: _RELATION
+    | {
+        "storage_id": _storage,
+        "readable_from": _storage,
+        "layouts": _every(_every(_item(1, _FORMER))),
+        "indexes": _some(_PART),
+        "checks": _some(_PART),
+        "foreign_keys": _some(_PART),
+        "referenced_by": _some(_LINK),
+        "query": _optional(_PART),
+        "partitioning": _PART,
+        "partitions": _some(_LINK),
+        "bound": _optional(_PART),
+        "inheritance": _PART,
+        "policies": _some(_PART),
+        "of_type": _USE,
+    },
+    d.Column: {
+        "type_oid": _USE,
+        "domain": _USE,
+        "collation": _collation,
+        "default": _optional(_text),
+        "generated": _text,
+    },
+    d.Index: {
+        "id": _OWN,
+        "constraint_oid": _OWN,
+        "number": _storage,
+        "columns": _every(_index_column),
+        "predicate": _text,
+        "exclusion": _every(_USE),
+        "parent": _optional(_LINK),
+    },
+    d.IndexColumn: _KEY_COLUMN,
+    d.Check: {"oid": _OWN, "expression": _text},
+    d.ForeignKey: {"oid": _OWN, "target": _LINK, "parent": _optional(_LINK)},
+    d.Trigger: {
+        "oid": _OWN,
+        "routine": _USE,
+        "condition": _text,
+        "constraint_table": _optional(_LINK),
+        "parent": _optional(_LINK),
+    },
+    d.Policy: {"oid": _OWN, "roles": _at_least_one(_ROLE), "using": _PART, "check": _PART},
+    Rule: _QUERY | {"oid": _OWN, "condition": _text, "actions": _every(_text)},
+    Partitioning: {"columns": _every(_PART)},
+    PartitionColumn: _KEY_COLUMN,
+    PartitionBound: {"parent": _LINK},
+    Inheritance: {"parents": _some(_LINK), "children": _some(_LINK), "checks": _keyed(_LINK)},
+    d.View: _RELATION | _QUERY | {"query": _text, "depends_on_routines": _every(_NAMED)},
+    d.Sequence: _SECURABLE | {"storage_id": _storage, "owned_by": _optional(_item(0, _LINK))},
+    d.Enum: _SECURABLE | {"labels": _every(_PART)},
+    d.EnumLabel: {"id": _OWN},
+    d.Domain: _SECURABLE
+    | {
+        "type_oid": _USE,
+        "parent": _USE,
+        "collation": _collation,
+        "default": _text,
+        "checks": _every(_PART),
+        "constraint_comments": _keyed(_LINK),
+    },
+    d.RangeType: _SECURABLE | {"subtype": _USE, "difference": _USE},
+    d.CompositeType: _SECURABLE | {"columns": _every(_PART)},
+    d.Extension: _OBJECT,
+    d.Routine: _SECURABLE
+    | {
+        "source": _body,
+        "parameters": _every(_PART),
+        "result_type": _USE,
+        "result_domain": _USE,
+        "aggregate": _PART,
+        "uses": _PART,
+        "operators": _some(_PART),
+        "casts": _some(_PART),
+    },
+    Parameter: {"type_oid": _USE, "domain": _USE, "default": _text},
+    Aggregate: {"transition": _USE, "state_type": _USE, "final": _USE},
+    Uses: {"relations": _every(_NAMED), "columns": _every(_item(0, _NAMED)), "others": _every(_NAMED)},
+    Operator: {"oid": _OWN, "schema_id": _PLACE, "owner": _OWNER, "left": _USE, "right": _USE},
+    Cast: {"oid": _OWN, "source": _USE, "target": _USE},
+    named.SearchConfiguration: _OBJECT | {"mappings": _every(_PART)},
+    named.SearchMapping: {"dictionaries": _every(_USE)},
+    named.SearchDictionary: _OBJECT,
+    named.Collation: _OBJECT,
+    named.ExtendedStatistics: _OBJECT | {"table": _LINK, "expressions": _every(_text)},
+    Publication: _OBJECT | {"tables": _some(_PART), "schemas": _some(_PART)},
+    PublishedTable: {"oid": _OWN, "table": _LINK, "condition": _text},
+    PublishedSchema: {"oid": _OWN, "schema": _PLACE},
+    Subscription: _OBJECT,
+    d.Schema: {"id": _OWN, "database_id": _PLACE, "owner": _OWNER, "acl": _some(_PART)},
+    d.Database: {
+        "id": _OWN,
+        "owner": _OWNER,
+        "acl": _some(_PART),
+        "default_acls": _some(_PART),
+        "settings": _keyed(_ROLE),
+    },
+    DefaultPrivileges: {"role": _ROLE, "schema": _PLACE, "acl": _some(_PART)},
+    Grant: {"grantee": _GRANT, "grantor": _GRANT},
+    d.Role: {"id": _OWN, "member_of": _some(_ROLE), "admin_of": _some(_ROLE), "memberships": _some(_PART)},
+    Membership: {"role": _ROLE},
+}
