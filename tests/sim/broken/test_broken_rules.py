@@ -9,7 +9,8 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.backup.archive import Archive
+from shardforge.backup.archive import Archive, moments
+from shardforge.backup.cluster import renewed
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
@@ -143,6 +144,16 @@ async def a_deleted_row_is_collected_between_two_backups(s: Stage) -> None:
     assert await _restored(s, archive, read(s.a)) == []
 
 
+async def a_backup_goes_to_a_copy_of_the_place_of_a_run(s: Stage) -> None:
+    cluster, archive = LocalCluster(s.cluster[1].instance), memory_archive()
+    first = await create(cluster, archive, keep_seconds=600)
+    await s.client.run(add(s.a))
+    await create(LocalCluster(s.cluster[3].instance), memory_archive())
+    await s.cluster.lead(0, 3)
+    last = await create(cluster, archive, keep_seconds=600)
+    assert list(moments(await archive.backups())) == [(first.until, last.until)]
+
+
 MUTANTS: dict[str, tuple[Any, ...]] = {
     "acknowledged before it is durable": (
         the_power_fails_while_only_the_leader_has_a_commit,
@@ -176,6 +187,10 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "a backup that does not know what was deleted": (
         a_deleted_row_is_collected_between_two_backups,
         patch.object(mvcc, "deletions", lambda *_: []),
+    ),
+    "a backup that gives up changes which the place lacks": (
+        a_backup_goes_to_a_copy_of_the_place_of_a_run,
+        mutated(renewed, "if since <= old.timestamp", "if True"),
     ),
 }
 
