@@ -14,10 +14,10 @@ from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.node import Node
 from shardforge.sim.workloads.backups import memory_archive
-from shardforge.sql.catalog.copying.references import Kind, own_oids, references
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.ddl.database_copies import objects_of
 from shardforge.sql.session.session import Session
+from shardforge.sql.stored.references import Kind, own_oids, references
 from tests.inprocess import run, run_script, run_text, running_node, session_of
 from tests.property.table_kinds import SHAPES, features_of, script_of
 

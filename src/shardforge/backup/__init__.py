@@ -14,5 +14,9 @@
 
 These modules run in the process that makes the backup, not in a node. `Cluster` is the interface through which they
 call a node. `local` implements it there, and `plan` decides there what is restored, and under which name.
-`planning` does that for single tables, and `borrowing` holds the living objects that restored ones use.
+
+    table_copy    what comes with a single table, and which of its links are cut
+    surroundings  the living objects that restored tables can use, and the others that are restored for them
+    names         looks up and gives out names in the living database
+    borrowing     holds the living objects that restored ones use, until these are committed
 """

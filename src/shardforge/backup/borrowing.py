@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardforge.backup.planning.surroundings import is_built_in
+from shardforge.backup.surroundings import is_built_in
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.sql.catalog.copying.references import ROLES, Kind, Reference, references
 from shardforge.sql.catalog.descriptors import PUBLIC_SCHEMA
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor, IndexRelation
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.ddl.object_locks import lock_key
+from shardforge.sql.stored.references import ROLES, Kind, Reference, references
 
 
 async def hold_borrowed(catalog: CatalogStore, owner: LockOwner, changes: Sequence[Change]) -> None:

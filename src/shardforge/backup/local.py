@@ -40,14 +40,14 @@ from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.shard.oracle.horizon import ProtectedTimestamp
 from shardforge.shard.rest import Lull
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.copying.numbers import Numbers
-from shardforge.sql.catalog.copying.pairs import Keys
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.snapshot import KIND_OF, Change
 from shardforge.sql.catalog.stored_rows import names_of, put_locked
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl.context import already_exists
+from shardforge.sql.stored.copied_pairs import Keys
+from shardforge.sql.stored.numbers import Numbers
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.feeds.history import Wanted

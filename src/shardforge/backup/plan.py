@@ -12,19 +12,19 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.backup.planning.names import Object, cut
-from shardforge.backup.planning.tables import table_copy
+from shardforge.backup.names import Object, cut
+from shardforge.backup.table_copy import table_copy
 from shardforge.encoding.keys import prefix_end
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.copying.numbers import Numbers, lasting, renumber
-from shardforge.sql.catalog.copying.references import ROLES, Kind, Reference, rewritten
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER, Database, Role, Schema, Sequence, Table
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.stored.numbers import Numbers, lasting, renumber
+from shardforge.sql.stored.references import ROLES, Kind, Reference, rewritten
 
 CATALOG_SPANS: Final = tuple((start, prefix_end(start)) for start in (codec.CATALOG_PREFIX, codec.SEQUENCE_PREFIX))
 """Where the rows are that a plan is made from."""

@@ -13,8 +13,8 @@ from shardforge.backup.archive import Archive
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
-from shardforge.backup.planning.surroundings import Surroundings
 from shardforge.backup.recovery import restore
+from shardforge.backup.surroundings import Surroundings
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sim.workloads.backups import memory_archive

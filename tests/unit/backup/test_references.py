@@ -9,9 +9,9 @@ import msgspec
 from msgspec import inspect
 from msgspec.structs import replace
 
-from shardforge.sql.catalog.copying.references import FIELDS, Kind, Reference, pruned, references, rewritten
 from shardforge.sql.catalog.descriptors import Column, Policy, Routine, Sharding, Table, View
 from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.sql.stored.references import FIELDS, Kind, Reference, pruned, references, rewritten
 
 WITHOUT_OIDS = {
     "Aggregate": "initial",
@@ -96,7 +96,7 @@ def mistakes(roots: tuple[type, ...], declared: Mapping[type, Mapping[str, objec
 
 def test_every_field_of_a_descriptor_is_declared_or_known_to_hold_no_oid() -> None:
     assert not mistakes(get_args(Descriptor), FIELDS), (
-        "A copy gets new oids. Declare the field in sql/catalog/copying/references.py, or list it in WITHOUT_OIDS."
+        "A copy gets new oids. Declare the field in sql/stored/references.py, or list it in WITHOUT_OIDS."
     )
 
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.copying.numbers import Numbers, lasting, renumber
-from shardforge.sql.catalog.copying.pairs import Keys
 from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor
@@ -18,6 +16,8 @@ from shardforge.sql.catalog.stored_rows import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.stored.copied_pairs import Keys
+from shardforge.sql.stored.numbers import Numbers, lasting, renumber
 
 
 def objects_of(inside: CatalogSnapshot) -> Iterator[Descriptor]:

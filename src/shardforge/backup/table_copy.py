@@ -2,6 +2,7 @@
 
 The copy is a *family*: the table, its partitions or the tables that inherit from it, and their sequences and
 statistics. Links inside the family stay. Each link to another object is cut, and a notice tells of it.
+PURE.
 """
 
 from __future__ import annotations
@@ -12,10 +13,17 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from shardforge.backup.planning.names import Names, Object, cut, described
-from shardforge.backup.planning.surroundings import Surroundings
+from shardforge.backup.names import Names, Object, cut, described
+from shardforge.backup.surroundings import Surroundings
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.copying.references import (
+from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Policy, Schema, Table, View
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.inheritance import Descent, Inheritance
+from shardforge.sql.catalog.named_objects import ExtendedStatistics
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import deparse_statement
+from shardforge.sql.parse.statements import parse_query
+from shardforge.sql.stored.references import (
     Kind,
     MissingError,
     Omission,
@@ -24,13 +32,6 @@ from shardforge.sql.catalog.copying.references import (
     pruned,
     references,
 )
-from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Policy, Schema, Table, View
-from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
-from shardforge.sql.catalog.inheritance import Descent, Inheritance
-from shardforge.sql.catalog.named_objects import ExtendedStatistics
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.parse import deparse_statement
-from shardforge.sql.parse.statements import parse_query
 
 Member = Table | SequenceDescriptor | ExtendedStatistics
 

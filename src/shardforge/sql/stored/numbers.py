@@ -1,6 +1,6 @@
 """Gives restored or copied objects new oids, in descriptors and in stored text, since the old oids may be taken.
 
-Only `renumber` waits, for new oids. `pairs` does the same for keys and rows.
+Only `renumber` waits, for new oids. `copied_pairs` does the same for keys and rows.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Protocol, TypeVar
 from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, ROW_OIDS, range_type_oid, subtype_of
-from shardforge.sql.catalog.copying.references import Kind, MissingError, Reference, own_oids, pruned, rewritten
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Schema, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.usertypes import base_of
+from shardforge.sql.stored.references import Kind, MissingError, Reference, own_oids, pruned, rewritten
 
 D = TypeVar("D", bound=Descriptor)
 

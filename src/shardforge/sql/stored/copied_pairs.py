@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import RECORD_OIDS, kind_of
 from shardforge.ids import Bounds
-from shardforge.sql.catalog.copying.numbers import Numbers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, shard_key_skipper, storage_number
 from shardforge.sql.catalog.large_objects import METADATA, LargeObject
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.catalog.snapshot import PG_TOAST
+from shardforge.sql.stored.numbers import Numbers
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
 from shardforge.storage.rows.rowcodec import RowCodec

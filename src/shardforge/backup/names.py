@@ -1,4 +1,4 @@
-"""Names in a living database, for the objects of a backup."""
+"""Names in a living database, for the objects of a backup. PURE."""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 A living object of the same name is *lent* to the tables if it means the same as it did in the backup. Otherwise the
 backup's is restored beside it. Only a relation cannot be restored that way, and an extension.
+PURE.
 """
 
 from __future__ import annotations
@@ -12,8 +13,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from shardforge.backup.planning.names import InSchema, Names, Object, described
-from shardforge.sql.catalog.copying.references import Kind, MissingError, Reference, references, rewritten
+from shardforge.backup.names import InSchema, Names, Object, described
 from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
     Column,
@@ -34,6 +34,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.pgdata import EXTENSION_OIDS, extension_of
+from shardforge.sql.stored.references import Kind, MissingError, Reference, references, rewritten
 
 S = TypeVar("S", bound=Struct)
 
