@@ -1,80 +1,143 @@
-"""When a server's garbage collector runs. Each of its looks holds the event loop, so each has to be short."""
+"""When a server's garbage collector runs. Each collection holds the event loop, so each has to be short.
+
+No collection looks at all objects. An object that has survived three is frozen, and only a search in time slices
+(`cycles`) looks at it again. These settings hold for the whole process, so an embedded node does not use this module.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import sys
 import time
 from collections import deque
-from typing import Final
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import Final, NamedTuple
 
+from shardforge.adapters.cycles import free_frozen_cycles
+from shardforge.scheduler.heap import resident_bytes
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.rest import in_step
 
+THRESHOLDS: Final = (5_000, 2, 1 << 30)
+"""By itself the collector looks at the youngest 20,000 objects at most, which takes some six milliseconds."""
 LOOK_SECONDS: Final = 0.1
 WORK_SECONDS: Final = 0.02
-"""Less work makes too few objects for a look. An idle node takes a second for it."""
-OLD_SECONDS: Final = 30.0
-OLD_GARBAGE: Final = 50_000
-"""So many objects a look through everything should find: some megabytes, which are freed in 20 ms."""
-YOUNG_GARBAGE_MIN: Final = 500_000
-MEMORY_SAMPLES: Final = 20
-SWOLLEN: Final = 1.5
-"""Memory that has grown so much within the samples holds large work, through which a look would take long."""
+"""Less work makes too few objects for a collection. An idle node takes a second for it."""
+AGED_SECONDS: Final = 0.006
+"""The old objects are collected and frozen once the collections that made them old have taken this long."""
+AGED_SECONDS_MAX: Final = 0.015
+"""Beyond this they are frozen without a collection, which may take four times as long as those did."""
+
+SAMPLE_SECONDS: Final = 10.0
+SAMPLES: Final = 3
+GROWTH: Final = 1.5
+"""A search is due when the memory in use has grown by this factor, in each of the last samples."""
+WORK_SECONDS_A_BLOCK: Final = 0.0005
+"""It is also due after some hundred times the work that it costs, so that large work cannot put it off for ever."""
+
+log = logging.getLogger("shardforge.node")
 
 
-def relax_collector() -> None:
-    """Catalogs and caches live as long as the node: looking through them for cycles again and again costs a tenth.
+class CollectionTimes:
+    """The processor time of a process's collections, whoever has asked for them. `note` belongs in `gc.callbacks`."""
 
-    A look through everything while a large transaction is in memory takes half a second, in which heartbeats do not
-    leave; cycles are made by errors and die young, so it is left to `OldGarbage`. The tree of a long statement
-    has hundreds of thousands of objects. A look through 300,000 takes 90 ms, one through the youngest 20,000 some six.
-    """
-    gc.collect()
+    def __init__(self) -> None:
+        self.total = 0.0
+        self.longest = 0.0
+        self.aging = 0.0
+        """The time of the collections that have made the present old objects old. It is a measure of their size."""
+        self._began = inf
+
+    def note(self, phase: str, info: dict[str, int]) -> None:
+        """A collection starts or stops."""
+        if phase == "start":
+            self._began = time.thread_time()
+            return
+        took, self._began = max(time.thread_time() - self._began, 0.0), inf
+        self.total += took
+        self.longest = max(self.longest, took)
+        if info["generation"] > 0:
+            self.aging += took
+
+
+collection_times: Final = CollectionTimes()
+
+
+def keep_collections_short() -> None:
+    """Take charge of the process's collector, as long as the event loop runs."""
     gc.freeze()
-    gc.set_threshold(5_000, 2, 300_000)
+    gc.set_threshold(*THRESHOLDS)
+    gc.callbacks.append(collection_times.note)
+    keep_young_objects_few(collection_times)
 
 
-def keep_young_objects_few(due: float = 0.0) -> None:
-    """Have the collector look through the young objects by the clock too, as long as the event loop runs.
+def keep_young_objects_few(times: CollectionTimes, due: float = 0.0) -> None:
+    """Have the collector look at the young objects by the clock too, and freeze the old ones.
 
     It counts objects that are made minus those that are freed. A large COMMIT frees as many as it makes, so all that it
     makes would still be young at its end. `due` is the thread's processor time from which a look is worth its cost.
     """
     if (worked := time.thread_time()) >= due:
-        gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that it would choose itself
+        collect_some(times)
         due = worked + WORK_SECONDS
-    asyncio.get_running_loop().call_later(in_step(time.time_ns() // 1000, LOOK_SECONDS), keep_young_objects_few, due)
+    wait = in_step(time.time_ns() // 1000, LOOK_SECONDS)
+    asyncio.get_running_loop().call_later(wait, keep_young_objects_few, times, due)
 
 
-class OldGarbage:
-    """Has the collector look through everything now and then.
-
-    A cycle that is in use during two looks counts as old, and no young look frees it. Such cycles are a share of those
-    that die young, so the young ones say when a look is due. Each look measures that share anew.
-    """
-
-    def __init__(self) -> None:
-        self._young_before = _young_garbage()
-        self._young_due = YOUNG_GARBAGE_MIN
-        self._blocks: deque[int] = deque(maxlen=MEMORY_SAMPLES)
-
-    def watch(self) -> None:
-        """Look whenever it is due, as long as the event loop runs."""
-        self.look_if_due()
-        asyncio.get_running_loop().call_later(OLD_SECONDS, self.watch)
-
-    def look_if_due(self) -> None:
-        """Look, unless little garbage was made, or large work is in memory."""
-        self._blocks.append(sys.getallocatedblocks())
-        young = _young_garbage() - self._young_before
-        if young < self._young_due or self._blocks[-1] > SWOLLEN * min(self._blocks):
-            return
-        found = max(gc.collect(), OLD_GARBAGE // 4)
-        self._young_before += young
-        self._young_due = max(YOUNG_GARBAGE_MIN, young * OLD_GARBAGE // found)
+def collect_some(times: CollectionTimes) -> None:
+    """Collect the young objects. Freeze the old ones before they are too many for one collection."""
+    if times.aging < AGED_SECONDS:
+        gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that it would choose itself
+        return
+    gc.collect(2 if times.aging <= AGED_SECONDS_MAX else 1)
+    gc.freeze()
+    times.aging = 0.0
 
 
-def _young_garbage() -> int:
-    """How many objects the looks through young ones have freed so far."""
-    return sum(generation["collected"] for generation in gc.get_stats()[:2])
+class Use(NamedTuple):
+    """What the process uses at one moment."""
+
+    blocks: int
+    """Python's small blocks of memory. Their number is near that of the objects."""
+    resident: int
+    worked: float
+    """The processor time of the event loop so far."""
+
+    @classmethod
+    def now(cls) -> Use:
+        """Measure it."""
+        return cls(sys.getallocatedblocks(), resident_bytes(), time.thread_time())
+
+
+class Searches:
+    """Decides when to search the frozen objects for garbage."""
+
+    def __init__(self, use: Use) -> None:
+        """`use` is as of the last search's end."""
+        self._least = use
+        self._samples = deque([use], maxlen=SAMPLES)
+
+    def is_due(self, use: Use, *, busy: bool) -> bool:
+        """Take a sample. `busy`: statements or transactions hold much memory, which explains any growth."""
+        least = self._least = Use._make(map(min, self._least, use))
+        self._samples.append(use)
+        has_grown = all(
+            one.blocks > GROWTH * least.blocks or one.resident > GROWTH * least.resident for one in self._samples
+        )
+        return (has_grown and not busy) or use.worked - least.worked > WORK_SECONDS_A_BLOCK * least.blocks
+
+
+async def keep_frozen_garbage_small(roots: Iterable[object], is_busy: Callable[[], bool]) -> None:
+    """Search whenever it is due, until cancelled. The modules, the tasks and `roots` should reach most that lives."""
+    searches = Searches(Use.now())
+    while True:
+        await asyncio.sleep(in_step(time.time_ns() // 1000, SAMPLE_SECONDS))
+        if not searches.is_due(Use.now(), busy=is_busy()):
+            continue
+        began = time.monotonic()
+        freed = await run_preemptible(free_frozen_cycles, [sys.modules, *roots, *asyncio.all_tasks()])
+        log.debug("a search of %.1f s has freed %d frozen objects", time.monotonic() - began, freed)
+        searches = Searches(Use.now())

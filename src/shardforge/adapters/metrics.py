@@ -25,6 +25,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
 from shardforge import __version__
+from shardforge.adapters import long_turns
+from shardforge.adapters.collector import collection_times
 from shardforge.scheduler import fast_paths
 from shardforge.telemetry.counters import COMPILED, LATENCY_BOUNDS, Histogram, Labelled, Telemetry
 
@@ -64,6 +66,7 @@ class NodeCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """The families, as Prometheus scrapes them."""
         yield from self._sessions()
+        yield from _pauses()
         for name, value in sorted(self._store().items()):
             family = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
             labels, samples = _samples(value)
@@ -108,6 +111,15 @@ class NodeCollector(Collector):
             done.add_metric([kind, sqlstate], count)
         yield seconds
         yield done
+
+
+def _pauses() -> Iterator[Metric]:
+    turns = CounterMetricFamily("shardforge_long_turns_total", "turns of the event loop above 250 ms", labels=["cause"])
+    for cause, count in long_turns.counts.items():
+        turns.add_metric([cause], count)
+    yield turns
+    meaning = "processor time of the longest garbage collection"
+    yield GaugeMetricFamily("shardforge_longest_collection_seconds", meaning, value=collection_times.longest)
 
 
 def _by_reason(name: str, meaning: str, counts: Mapping[str, float]) -> Metric:

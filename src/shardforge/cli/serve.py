@@ -14,9 +14,10 @@ import typer
 import uvloop
 
 from shardforge.adapters.alarm import Alarm
-from shardforge.adapters.collector import OldGarbage, keep_young_objects_few, relax_collector
+from shardforge.adapters.collector import collection_times, keep_collections_short, keep_frozen_garbage_small
 from shardforge.adapters.files import allow_many_files
 from shardforge.adapters.logs import speak_early
+from shardforge.adapters.long_turns import LongTurns
 from shardforge.adapters.recursion import allow_deep_statements
 from shardforge.config import Config, join_address
 from shardforge.config.values import is_wildcard
@@ -50,6 +51,7 @@ def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node]
 
 
 async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> bool:
+    keep_collections_short()
     node, stopping = make(), asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -63,9 +65,6 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
         await asyncio.wait({starting})
         return False
     await starting
-    relax_collector()
-    keep_young_objects_few()
-    OldGarbage().watch()
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")
     assert node.admitting is not None, "started"
@@ -73,6 +72,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     assert node.lifecycle is not None, "started"
     budget = node.lifecycle.budget
     trimmed = asyncio.create_task(keep_trimmed(budget.limit, partial(is_busy, budget)), name="heap")
+    searched = asyncio.create_task(keep_frozen_garbage_small([node], partial(is_busy, budget)), name="frozen garbage")
     if node.machine is None:
         host, port = node.address
         shown = "127.0.0.1" if is_wildcard(host) else host
@@ -80,11 +80,12 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
         console = f"\nThe console is at {scheme}://{join_address(shown, node.http_port)}/\n" if node.http_port else ""
         connect = f"psql -h {shown} -p {port} -U shardforge shardforge"
         typer.echo(f"ShardForge is ready. Connect with:\n\n    {connect}\n{console}")
-    for _ in load_in_steps():
-        await yield_now()
-    await asyncio.wait({stopped, dismissed}, return_when=asyncio.FIRST_COMPLETED)
+    with LongTurns(collection_times, node.sessions.running_statement):
+        for _ in load_in_steps():
+            await yield_now()
+        await asyncio.wait({stopped, dismissed}, return_when=asyncio.FIRST_COMPLETED)
     left = not stopped.done()
-    for task in (stopped, dismissed, warned, trimmed):
+    for task in (stopped, dismissed, warned, trimmed, searched):
         task.cancel()
     await node.stop()
     if not left or dismissed.result() is not None:

@@ -33,6 +33,11 @@ class Call:
 
     terminate = interrupt
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the event loop runs its task at this moment."""
+        return asyncio.current_task(self._task.get_loop()) is self._task
+
     def settle(self) -> None:
         """The work has an outcome, which nothing changes any more."""
         self._settled = True

@@ -18,6 +18,7 @@ from shardforge.config.live import LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, TransactionError
 from shardforge.ports import Clock
 from shardforge.server.authentication import Attempt, Logins, system_user
+from shardforge.server.redaction import redacted
 from shardforge.server.siblings import Siblings
 from shardforge.server.statement_log import StatementLog
 from shardforge.sql.catalog.descriptors import Role
@@ -40,6 +41,8 @@ SERVING_SECONDS = 10.0
 """How long a client that connects waits for this node to serve."""
 LEASE_TICK_SECONDS = 0.1
 """How often it looks meanwhile whether a lapsed lease has been renewed."""
+SHOWN_CHARACTERS = 200
+"""The log gets this much of a statement that has held the event loop."""
 
 _STANDBY = {
     "in_hot_standby": "on",
@@ -57,6 +60,11 @@ class Client(Protocol):
 
     def terminate(self, reason: QueryError | TransactionError) -> None:
         """End the session, and tell the client why."""
+        ...
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the event loop runs its work at this moment."""
         ...
 
     @property
@@ -328,6 +336,13 @@ class Sessions:
                 self.interrupt_session(session, terminate=False)
                 return True
         return False
+
+    def running_statement(self) -> str:
+        """The statement that the event loop runs at this moment, for the log. Any thread may ask."""
+        for session, client in self.clients.copy().items():
+            if client.is_running:
+                return f"process {session.process_id}: {redacted(session.query)[:SHOWN_CHARACTERS]!r}"
+        return ""
 
     def interrupt_session(self, session: Process, terminate: bool) -> bool:  # a callback
         """Cancel what a session runs, or end it; False when it has no client that could be told."""

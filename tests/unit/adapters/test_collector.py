@@ -1,23 +1,24 @@
-"""A server's garbage collector never has many young objects to look through, and frees old cycles too."""
+"""No collection of a server looks at many objects, and the garbage among frozen objects is freed too."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
-import sys
-import weakref
-from collections.abc import Iterator
+import time
+from random import Random
 
 import pytest
 
 from shardforge.adapters import collector
-from shardforge.adapters.collector import OldGarbage, keep_young_objects_few
+from shardforge.adapters.collector import SAMPLES, CollectionTimes, Searches, Use, keep_young_objects_few
+from shardforge.adapters.cycles import Marks, components, reached_from
+from tests.unit.adapters import heaps
 
 
 async def test_objects_that_replace_others_do_not_stay_young(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(collector, "WORK_SECONDS", 0.0001)
     rows = [[n] for n in range(50_000)]
-    keep_young_objects_few()
+    keep_young_objects_few(CollectionTimes())
     for at in range(len(rows)):
         rows[at] = [at]
     assert len(gc.get_objects(0)) > len(rows) // 2, "the collector's own count has not noticed them"
@@ -30,60 +31,72 @@ async def test_objects_that_replace_others_do_not_stay_young(monkeypatch: pytest
     assert len(gc.get_objects(0)) < len(rows) // 10
 
 
-class Cycle:
-    def __init__(self) -> None:
-        self.itself = self
+@pytest.mark.parametrize(
+    "scene",
+    [
+        heaps.no_collection_grows_with_what_is_kept,
+        heaps.old_cycles_go_before_they_are_frozen,
+        heaps.frozen_cycles_go_in_small_collections,
+        heaps.growth_brings_a_search,
+        pytest.param(heaps.all_frozen_objects_are_listed, marks=pytest.mark.slow),
+        pytest.param(heaps.frozen_cycles_go_without_rings, marks=pytest.mark.slow),
+        pytest.param(heaps.others_change_objects_amid_a_search, marks=pytest.mark.slow),
+    ],
+)
+def test_in_a_process_of_its_own(scene):
+    heaps.alone(scene)
 
 
-@pytest.fixture
-def by_hand(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """The collector looks only when it is told to."""
-    monkeypatch.setattr(collector, "YOUNG_GARBAGE_MIN", 1000)
-    gc.collect()
-    gc.disable()
-    yield
-    gc.enable()
+def test_collections_are_timed_by_the_processor(monkeypatch: pytest.MonkeyPatch):
+    times = CollectionTimes()
+    monkeypatch.setattr(time, "thread_time", iter([1.0, 1.5, 4.0, 4.25, 9.0]).__next__)
+    for generation in (0, 1):
+        times.note("start", {"generation": generation})
+        times.note("stop", {"generation": generation})
+    times.note("stop", {"generation": 1})  # it began before `note` was among the callbacks
+    assert (times.total, times.longest, times.aging) == (0.75, 0.5, 0.25)
 
 
-def old_cycle() -> weakref.ref[Cycle]:
-    cycle = Cycle()
-    gc.collect(1)
-    return weakref.ref(cycle)
+def answers(blocks: list[int], resident: list[int] | None = None, *, busy: bool = False) -> list[bool]:
+    """Whether a search is due at each sample after the first."""
+    first, *later = map(Use, blocks, resident or [7] * len(blocks), [0.0] * len(blocks))
+    searches = Searches(first)
+    return [searches.is_due(use, busy=busy) for use in later]
 
 
-def die_young(count: int) -> None:
-    for _ in range(count):
-        Cycle()
-    gc.collect(1)
+def test_only_lasting_growth_brings_a_search():
+    assert not any(answers([1000] + [1400] * 20))
+    assert not any(answers([1000, 9000, 9000] * 5))
+    assert answers([1000] + [1600] * SAMPLES) == [False] * (SAMPLES - 1) + [True]
 
 
-def test_an_old_cycle_is_freed_once_many_have_died_young(by_hand):
-    garbage, old = OldGarbage(), old_cycle()
-    die_young(100)
-    garbage.look_if_due()
-    assert old() is not None
-    die_young(1000)
-    garbage.look_if_due()
-    assert old() is None
+def test_a_few_large_objects_bring_a_search_too():
+    assert answers([1000] * (1 + SAMPLES), [100] + [160] * SAMPLES)[-1]
 
 
-def test_looks_become_rare_when_they_find_little(by_hand):
-    garbage = OldGarbage()
-    die_young(1000)
-    garbage.look_if_due()
-    old = old_cycle()
-    die_young(1500)
-    garbage.look_if_due()
-    assert old() is not None
+def test_growth_counts_from_the_least_that_was_in_use():
+    assert answers([9000, 1000] + [1600] * SAMPLES)[-1]
 
 
-def test_no_look_goes_through_large_work(by_hand):
-    garbage, old = OldGarbage(), old_cycle()
-    garbage.look_if_due()
-    die_young(1000)
-    work = [float(n) for n in range(sys.getallocatedblocks())]
-    garbage.look_if_due()
-    assert old() is not None
-    del work
-    garbage.look_if_due()
-    assert old() is None
+def test_large_work_puts_a_search_off_but_not_for_ever():
+    assert not any(answers([1000] + [9000] * 20, busy=True))
+    searches = Searches(Use(1000, 7, 50.0))
+    assert not searches.is_due(Use(9000, 7, 50.0 + 900 * collector.WORK_SECONDS_A_BLOCK), busy=True)
+    assert searches.is_due(Use(9000, 7, 50.0 + 1100 * collector.WORK_SECONDS_A_BLOCK), busy=True)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_groups_are_the_objects_that_reach_one_another_and_follow_what_they_reach(seed: int):
+    chance = Random(seed)
+    nodes: list[list] = [[] for _ in range(30)]
+    for _ in range(chance.randrange(20, 60)):
+        chance.choice(nodes).append(chance.choice(nodes))
+    reached, marks = {id(node): reached_from([node]) for node in nodes}, Marks()
+    groups = [group for node in nodes for group in components(node, marks)]
+    place = {id(node): number for number, group in enumerate(groups) for node in group}
+    assert sum(map(len, groups)) == len(place) == len(nodes)
+    for one in nodes:
+        for other in nodes:
+            there, back = other in reached[id(one)], one in reached[id(other)]
+            assert (there and back) == (place[id(one)] == place[id(other)])
+            assert not there or place[id(other)] <= place[id(one)]

@@ -420,6 +420,11 @@ class Connection(asyncio.Protocol):
         """Whether nothing more of what the client has sent is to be run, for now at least."""
         return self.lost or self.cancel_reason is not None
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the event loop runs its flow at this moment."""
+        return self._flow.is_running
+
     async def wait_closed(self) -> None:
         """Return when nothing runs for this connection any more."""
         await asyncio.shield(self.closed)

@@ -43,6 +43,11 @@ class Flow:
         """Whether it waits for `resume`."""
         return self._parked
 
+    @property
+    def is_running(self) -> bool:
+        """Whether it is amid a step."""
+        return self._running
+
     def start(self) -> None:
         """Run up to the first wait."""
         self._step(None)

@@ -1,0 +1,135 @@
+"""Frees the cycles among frozen objects, in time slices (`docs/design/scheduling.md`).
+
+A search notes all objects that its roots reach. It then hands the other frozen objects to Python's collector, a few
+thousand at a time. Other work runs meanwhile and changes the objects, so the search may be wrong about any of them.
+That does no harm: the collector frees only what nothing refers to, and the next search finds what this one has missed.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Final
+
+from shardforge.adapters import frozen
+from shardforge.scheduler.yielding import unbroken, yield_point
+
+BATCH: Final = 2_000
+"""The collector gets this many objects at once, or more if they all lie on cycles through one another."""
+_STEP: Final = 64
+"""The objects between two yield points."""
+_PAGE_BITS: Final = 16
+_IN_PAGE: Final = (1 << _PAGE_BITS) - 1
+_OBJECT_BITS: Final = 5
+"""An object that the collector tracks takes 32 bytes or more."""
+
+
+class Marks:
+    """A set of objects that does not keep them alive. A `set` of their addresses would grow in long steps."""
+
+    def __init__(self) -> None:
+        self._pages: dict[int, bytearray] = defaultdict(partial(bytearray, 1 << _PAGE_BITS - _OBJECT_BITS))
+
+    def __contains__(self, one: object) -> bool:
+        address = id(one)
+        return self._pages[address >> _PAGE_BITS][(address & _IN_PAGE) >> _OBJECT_BITS] == 1
+
+    def add(self, objects: Iterable[object]) -> list[object]:
+        """Mark objects. Returns those that had no mark."""
+        pages, added = self._pages, []
+        for one in objects:
+            address = id(one)
+            page, place = pages[address >> _PAGE_BITS], (address & _IN_PAGE) >> _OBJECT_BITS
+            if not page[place]:
+                page[place] = 1
+                added.append(one)
+        return added
+
+
+def free_frozen_cycles(roots: Iterable[object]) -> int:
+    """Freeze all objects, and free those that are garbage. Returns their number as the collector counts it.
+
+    Objects that live although `roots` do not reach them only make the search slower.
+    """
+    if not frozen.HAS_RINGS:
+        gc.unfreeze()
+        return gc.collect()
+    portions = frozen.freeze_and_list()
+    batches = _batches(portions, reached_from(roots))
+    freed = 0
+    while batches:
+        freed += unbroken(_collect, batches.pop())
+        yield_point()
+    return freed
+
+
+def reached_from(roots: Iterable[object]) -> Marks:
+    """All tracked objects that can be reached from the roots."""
+    marks, left = Marks(), list(roots)
+    while left:
+        some = left[-_STEP:]
+        del left[-_STEP:]
+        left += _referents(*marks.add(some))
+        yield_point()
+    return marks
+
+
+def components(start: object, marks: Marks) -> Iterator[list[object]]:
+    """Mark all that `start` reaches through unmarked objects, and give it in groups whose members reach one another.
+
+    A group comes after all groups that it refers to. Source: Gabow's path-based search for strong components.
+    """
+    undecided: list[object] = []
+    places: dict[int, int] = {}
+    beginnings: list[int] = []
+    """The places in `undecided` at which a group may begin."""
+    path: list[tuple[int, Iterator[object]]] = [(-1, iter((start,)))]
+    while path:
+        yield_point()
+        place, neighbours = path[-1]
+        for one in neighbours:
+            if id(one) in places:
+                while beginnings[-1] > places[id(one)]:
+                    beginnings.pop()
+            elif marks.add((one,)):
+                places[id(one)] = len(undecided)
+                beginnings.append(len(undecided))
+                path.append((len(undecided), _referents(one)))
+                undecided.append(one)
+                break
+        else:
+            path.pop()
+            if path and beginnings[-1] == place:
+                group = undecided[beginnings.pop() :]
+                del undecided[place:]
+                for member in group:
+                    del places[id(member)]
+                yield group
+
+
+def _referents(*objects: object) -> Iterator[object]:
+    return filter(gc.is_tracked, gc.get_referents(*objects))
+
+
+def _batches(portions: Iterable[list[object]], marks: Marks) -> list[list[object]]:
+    """The unmarked objects, and the unmarked ones that they reach. No batch refers to a later one.
+
+    So the last batch can be freed first, while the earlier ones keep all that it refers to from going in the same step.
+    """
+    batches: list[list[object]] = [[]]
+    for portion in portions:
+        for start in [one for one in portion if one not in marks]:
+            for group in components(start, marks):
+                if len(batches[-1]) >= BATCH:
+                    batches.append([])
+                batches[-1] += group
+        yield_point()
+    return batches
+
+
+def _collect(batch: list[object]) -> int:
+    frozen.thaw(batch)
+    batch.clear()
+    return gc.collect(0)

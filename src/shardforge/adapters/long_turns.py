@@ -1,0 +1,180 @@
+"""Logs and counts each turn of a server's event loop that takes long, with its cause.
+
+A timer of the loop rings ten times a second, so a turn itself costs nothing. A long turn shows as a gap between two
+rings. A thread notes what the loop is running while a ring is overdue, and the processor times tell the rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+import threading
+import time
+from collections.abc import Callable
+from itertools import islice, takewhile
+from pathlib import Path
+from traceback import walk_stack
+from types import FrameType
+from typing import Final, NamedTuple
+
+from shardforge.adapters import alarm
+from shardforge.adapters.collector import CollectionTimes
+from shardforge.shard.rest import in_step
+
+LONG_SECONDS: Final = 0.25
+RING_SECONDS: Final = 0.1
+OVERDUE_SECONDS: Final = 0.2
+"""The thread looks at the loop when its last ring is this old."""
+LINES_AT_ONCE: Final = 10
+LINE_SECONDS: Final = 10.0
+"""After `LINES_AT_ONCE` lines the log gets only one in this time, about the longest turn that is still untold."""
+_FRAMES: Final = 3
+_LOOP: Final = asyncio.Runner.run.__code__
+"""The function that runs the loop. It and its callers say nothing about a turn."""
+
+COLLECTION: Final = "collection"
+STATEMENT: Final = "statement"
+TASK: Final = "task"
+CALLBACK: Final = "callback"
+NOT_RUNNING: Final = "not_running"
+
+counts: Final = dict.fromkeys((COLLECTION, STATEMENT, TASK, CALLBACK, NOT_RUNNING), 0)
+"""The long turns of this process, by their cause."""
+
+log = logging.getLogger("shardforge.node")
+
+
+class Work(NamedTuple):
+    """What the loop was seen to run."""
+
+    kind: str = CALLBACK
+    name: str = ""
+    place: str = ""
+    """The innermost functions. Compiled ones are missing, because they have no frames."""
+
+    def __str__(self) -> str:
+        return f"a {self.kind}" + (f" ({self.name})" if self.name else "") + (f" in {self.place}" if self.place else "")
+
+
+class Turn(NamedTuple):
+    """The time between two rings, in seconds."""
+
+    seconds: float
+    ran: float
+    """The processor time of the loop's thread."""
+    collected: float
+    """The processor time of collections. One on another thread holds the loop too."""
+    work: Work
+
+    @property
+    def cause(self) -> str:
+        """A key of `counts`. Work that would make a long turn on a free core is the cause also on a crowded one."""
+        if max(self.ran, self.collected) < min(self.seconds / 2, LONG_SECONDS):
+            return NOT_RUNNING
+        return COLLECTION if self.collected > self.ran / 2 else self.work.kind
+
+    def __str__(self) -> str:
+        if self.cause == COLLECTION:
+            why = f"garbage collection took {self.collected * 1000:.0f} ms"
+        elif self.cause == NOT_RUNNING:
+            why = "the process did not run, or waited in a call"
+            why += "" if self.work == Work() else f"; it was amid {self.work}"
+        else:
+            why = f"it ran {self.work}"
+        return f"the event loop was held for {self.seconds * 1000:.0f} ms, {self.ran * 1000:.0f} on a processor: {why}"
+
+
+class Lines:
+    """Decides which long turns get a line of the log."""
+
+    def __init__(self) -> None:
+        self._spent_until = 0.0
+        """Each line moves this on by `LINE_SECONDS`."""
+        self._longest: Turn | None = None
+        self._untold = 0
+
+    def add(self, turn: Turn) -> None:
+        """A long turn has ended."""
+        self._untold += 1
+        if self._longest is None or turn.seconds > self._longest.seconds:
+            self._longest = turn
+
+    def take(self, now: float) -> str:
+        """The line that is to be written now; empty if there is none."""
+        if self._longest is None or self._spent_until > now + (LINES_AT_ONCE - 1) * LINE_SECONDS:
+            return ""
+        more = f" (the longest of {self._untold} such turns)" if self._untold > 1 else ""
+        line, self._longest, self._untold = f"{self._longest}{more}", None, 0
+        self._spent_until = max(self._spent_until, now) + LINE_SECONDS
+        return line
+
+
+class LongTurns:
+    """Watches the running event loop, within `with`."""
+
+    def __init__(self, times: CollectionTimes, statement: Callable[[], str]) -> None:
+        """`statement` names the statement that the loop is running, if there is one. Another thread calls it."""
+        self._times = times
+        self._statement = statement
+        self._loop = asyncio.get_running_loop()
+        self._loop_thread = threading.get_ident()
+        self._lines = Lines()
+        self._last = self._read()
+        """The clock and the processor times at the last ring."""
+        self._seen = (0.0, Work())
+        """The ring after which the thread has last looked at the loop, and what it saw."""
+        self._timer: asyncio.Handle | None = None
+        self._ended = threading.Event()
+        self._thread = threading.Thread(target=self._watch, name="long turns", daemon=True)
+
+    def __enter__(self) -> None:
+        self._ring()
+        self._thread.start()
+
+    def __exit__(self, *_: object) -> None:
+        assert self._timer is not None, "entered"
+        self._timer.cancel()
+        self._ended.set()
+        self._thread.join()
+
+    def _read(self) -> tuple[float, float, float]:
+        return time.monotonic(), time.thread_time(), self._times.total
+
+    def _ring(self) -> None:
+        (rang, ran, collected), now = self._last, self._read()
+        self._last = now
+        if now[0] - rang > LONG_SECONDS:
+            after, work = self._seen
+            turn = Turn(now[0] - rang, now[1] - ran, now[2] - collected, work if after == rang else Work())
+            counts[turn.cause] += 1
+            self._lines.add(turn)
+        if line := self._lines.take(now[0]):
+            log.warning("%s", line)
+        self._timer = self._loop.call_later(in_step(time.time_ns() // 1000, RING_SECONDS), self._ring)
+
+    def _watch(self) -> None:
+        wait = OVERDUE_SECONDS
+        while not self._ended.wait(wait):
+            rang = self._last[0]
+            wait = rang + OVERDUE_SECONDS - time.monotonic()
+            if wait <= 0:
+                wait = OVERDUE_SECONDS
+                if self._seen[0] != rang:
+                    self._seen = rang, self._work()
+
+    def _work(self) -> Work:
+        task, statement = asyncio.current_task(self._loop), self._statement()
+        place = _place(sys._current_frames()[self._loop_thread])
+        if statement:
+            return Work(STATEMENT, statement, place)
+        if task is not None:
+            return Work(TASK, f"{task.get_name()}: {getattr(task.get_coro(), '__qualname__', '')}".rstrip(": "), place)
+        return Work(CALLBACK, "", place)
+
+
+def _place(innermost: FrameType) -> str:
+    """The innermost functions. The alarm is left out: it rings all the time amid work that is late."""
+    places = ((frame.f_code, line) for frame, line in walk_stack(innermost) if frame.f_globals is not vars(alarm))
+    shown = islice(takewhile(lambda place: place[0] is not _LOOP, places), _FRAMES)
+    return " < ".join(f"{code.co_qualname} ({Path(code.co_filename).name}:{line})" for code, line in shown)
