@@ -28,7 +28,7 @@ import zlib
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
@@ -282,14 +282,11 @@ _SHAPES: Final[dict[str, Callable[[Any], tuple[float, float, bytes]]]] = {
 """Shape -> (its left edge, its right edge, what tells it from others)."""
 
 
-def _shape_payload(parts_of: Callable[[Any], tuple[float, float, bytes]]) -> Encode:
-    def encode(shape: Any) -> bytes:
-        if isinstance(shape, LeftEdge):
-            return bytes((shape.width_class,)) + _float(shape.x)
-        left, right, rest = parts_of(shape)
-        return bytes((_width_class(left, right),)) + _float(left) + rest
-
-    return encode
+def _shape(parts_of: Callable[[Any], tuple[float, float, bytes]], shape: Any) -> bytes:
+    if isinstance(shape, LeftEdge):
+        return bytes((shape.width_class,)) + _float(shape.x)
+    left, right, rest = parts_of(shape)
+    return bytes((_width_class(left, right),)) + _float(left) + rest
 
 
 def _width_class(left: float, right: float) -> int:
@@ -305,40 +302,31 @@ def width_classes(oid: int) -> tuple[float, ...]:
     return (0.0, *_WIDTHS, math.inf) if kind in _SHAPES and kind != "point" else (0.0,)
 
 
-def _array_payload(element: Encode) -> Encode:
+def _array(element: Encode, value: Any) -> bytes:
     """Elements, then their number (by the terminator), dimensions and bounds: array_cmp's order."""
-
-    def marked(item: Any) -> bytes:
-        return _NULL_LAST if item is None else _VALUE + element(item)
-
-    def encode(value: Any) -> bytes:
-        parts = [_all(b"", len(value.elements), map(marked, value.elements)), _END, bytes((len(value.dims),))]
-        parts.extend(_pack_u32(size) for size in value.dims)
-        parts.extend(_pack_u32(bound + 0x8000_0000) for bound in value.lower)
-        return sliced.joined(parts)
-
-    return encode
+    marked = map(partial(_element, element), value.elements)
+    parts = [_all(b"", len(value.elements), marked), _END, bytes((len(value.dims),))]
+    parts.extend(_pack_u32(size) for size in value.dims)
+    parts.extend(_pack_u32(bound + 0x8000_0000) for bound in value.lower)
+    return sliced.joined(parts)
 
 
-def _range_payload(bound: Encode) -> Encode:
+def _element(encode: Encode, item: Any) -> bytes:
+    return _NULL_LAST if item is None else _VALUE + encode(item)
+
+
+def _range(bound: Encode, value: Any) -> bytes:
     """Empty ranges first, then by the lower bound, then by the upper one: range_cmp's order."""
-
-    def encode(value: Any) -> bytes:
-        flags, lower, upper = value
-        if flags & 1:
-            return b"\x00"
-        first = b"\x01" if lower is None else b"\x02" + bound(lower) + (b"\x01" if flags & 2 else b"\x02")
-        last = b"\x03" if upper is None else b"\x02" + bound(upper) + (b"\x01" if flags & 4 else b"\x00")
-        return b"\x01" + first + last
-
-    return encode
+    flags, lower, upper = value
+    if flags & 1:
+        return b"\x00"
+    first = b"\x01" if lower is None else b"\x02" + bound(lower) + (b"\x01" if flags & 2 else b"\x02")
+    last = b"\x03" if upper is None else b"\x02" + bound(upper) + (b"\x01" if flags & 4 else b"\x00")
+    return b"\x01" + first + last
 
 
-def _multirange_payload(ranges: Encode) -> Encode:
-    def marked(value: Any) -> bytes:
-        return _VALUE + ranges(value)
-
-    return lambda value: _all(b"", len(value) + 1, chain(map(marked, value), (_END,)))
+def _multirange(ranges: Encode, value: Any) -> bytes:
+    return _all(b"", len(value) + 1, chain(map(partial(_element, ranges), value), (_END,)))
 
 
 @lru_cache(maxsize=1024)
@@ -356,13 +344,13 @@ def _payload(oid: int) -> Encode:
         return _record
     element = element_of(oid)
     if element:
-        return _array_payload(_payload(element))
+        return partial(_array, _payload(element))
     if subtype_of(oid):
-        return _range_payload(_payload(subtype_of(oid)))
+        return partial(_range, _payload(subtype_of(oid)))
     if range_of(oid):
-        return _multirange_payload(_payload(range_of(oid)))
+        return partial(_multirange, _payload(range_of(oid)))
     if is_shape(oid):
-        return _shape_payload(_SHAPES[kind_of(oid)])
+        return partial(_shape, _SHAPES[kind_of(oid)])
     payload = _PAYLOADS.get(kind_of(oid))
     if payload is None:
         kind = kind_of(oid) or f"with oid {oid}"
@@ -447,15 +435,15 @@ def _canonical_numeric(value: Decimal) -> bytes:
     return _numeric(value)
 
 
+def _hashed_column(oid: int) -> Encode:
+    if KIND_OF.get(oid) != "numeric":
+        return _column(oid, descending=False, nulls_first=True)
+    return lambda value: _NULL_FIRST if value is None else _VALUE + _canonical_numeric(value)
+
+
 def hash_input(oids: Sequence[int]) -> KeyEncoder:
     """The canonical bytes of values: their ascending key, numerics as integers where equal."""
-
-    def column(oid: int) -> Encode:
-        if KIND_OF.get(oid) != "numeric":
-            return _column(oid, descending=False, nulls_first=True)
-        return lambda value: _NULL_FIRST if value is None else _VALUE + _canonical_numeric(value)
-
-    encoders = [column(oid) for oid in oids]
+    encoders = [_hashed_column(oid) for oid in oids]
     if len(encoders) == 1:
         first = encoders[0]
         return lambda values: first(values[0])
@@ -549,6 +537,11 @@ def bucket_prefixes(table_id: int, index_id: int) -> tuple[bytes, ...]:
     return tuple([hash_prefix(bucket, table_id, index_id) for bucket in range(BUCKETS)])
 
 
+def _in_bucket(prefixes: Sequence[bytes], key: bytes, bucket: int) -> bytes:
+    """The key behind the prefix of a bucket. Bucket -1 stands for the one that the key's own bytes hash to."""
+    return prefixes[bucket if bucket >= 0 else (zlib.crc32(key) * _SPREAD & 0xFFFF_FFFF) >> 26] + key
+
+
 def hashed_key_encoder(
     columns: Sequence[KeyColumn], table_id: int, index_id: int, hashed: int | None = None
 ) -> KeyEncoder:
@@ -564,14 +557,7 @@ def hashed_key_encoder(
     if count == len(columns) == 1 and ascending:
         # One ascending column: the key bytes are the hash input, except for where NULL sorts.
         null_bucket = bucket_of((None,), (columns[0][0],))
-
-        def encode_single(values: Sequence[Any]) -> bytes:
-            encoded = encode(values)
-            if values[0] is None:
-                return prefixes[null_bucket] + encoded
-            return prefixes[(zlib.crc32(encoded) * _SPREAD & 0xFFFF_FFFF) >> 26] + encoded
-
-        return encode_single
+        return lambda values: _in_bucket(prefixes, encode(values), null_bucket if values[0] is None else -1)
     hash_of = hasher([oid for oid, _, _ in columns[:count]])
     return lambda values: prefixes[hash_of(values[:count]) >> 10] + encode(values)
 

@@ -70,22 +70,22 @@ class NameUses:
 
 
 class Variables(Protocol):
-    """The parameters and variables of a routine whose body is bound."""
+    """The parameters and variables of a routine whose body is bound. A plan keeps them, so they keep no catalog."""
 
     preferred: str
     """The winner when a column and a variable share a name: "column", "variable", or "" for an error."""
     collation: str
     """The collation of the text variables; "" for the default one."""
 
-    def find(self, names: Sequence[str]) -> Expression | None:
+    def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
         """The value that a dotted name means."""
         ...
 
-    def relation(self, name: str) -> tuple[int, tuple[tuple[str, int, int], ...]] | None:
+    def relation(self, name: str, catalog: CatalogSnapshot) -> tuple[int, tuple[tuple[str, int, int], ...]] | None:
         """(index of the parameter that holds the rows, their fields) of a transition table."""
         ...
 
-    def fields(self, index: int) -> tuple[tuple[str, int, int], ...] | None:
+    def fields(self, index: int, catalog: CatalogSnapshot) -> tuple[tuple[str, int, int], ...] | None:
         """(name, type, typmod) of the fields of a parameter `Param(index)` that is a record."""
         ...
 

@@ -58,12 +58,7 @@ class AccessReader:
         function = compile_expression(match.expression, layout)
         if not match.many:
             return function
-
-        def distinct(row: Any, ctx: Any) -> Any:
-            array = function(row, ctx)
-            return () if array is None else tuple(dict.fromkeys(array.elements))
-
-        return distinct
+        return lambda row, ctx: _distinct(function(row, ctx))
 
     @staticmethod
     def _bound(bound: Bound | None, layout: Layout) -> Function | None:
@@ -73,13 +68,7 @@ class AccessReader:
         if not bound.more:
             return lambda row, ctx: Limit(function(row, ctx), inclusive, of_right)
         more = [compile_expression(value, layout) for value in bound.more]
-
-        def limit(row: Any, ctx: Any) -> Limit:
-            values = [value(row, ctx) for value in more]
-            known = values[: values.index(None)] if None in values else values  # the columns before a NULL may decide
-            return Limit(function(row, ctx), inclusive, False, tuple(known))
-
-        return limit
+        return lambda row, ctx: Limit(function(row, ctx), inclusive, False, _before_null(more, row, ctx))
 
     def _shard_values(self, row: Any, ctx: Any) -> list[Any] | None:
         return None if self._shard is None else [value(row, ctx) for value in self._shard]
@@ -137,3 +126,13 @@ class AccessReader:
         if None in values and sum([value is None for value in values]) > self._nulls:
             return []
         return self.space.spans(values, low, high, self._shard_values(row, ctx), finds_null=True)
+
+
+def _distinct(array: Any) -> tuple[Any, ...]:
+    return () if array is None else tuple(dict.fromkeys(array.elements))
+
+
+def _before_null(functions: list[Function], row: Any, ctx: Any) -> tuple[Any, ...]:
+    """The values up to the first NULL. The columns before it may decide a comparison of rows."""
+    values = [function(row, ctx) for function in functions]
+    return tuple(values[: values.index(None)] if None in values else values)

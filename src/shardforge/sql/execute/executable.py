@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, closing
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -208,7 +209,7 @@ class Executable:
     def check(self, params: Sequence[Any] | None) -> None:
         """Raise what running it with these parameters fails with in any case. None: they are not known."""
         if self.plan.failure is not None:
-            raise self.plan.failure.with_traceback(None)  # it is raised again and again
+            raise copy(self.plan.failure)  # the plan must not keep the traceback of one run
         if self.plan.given is not None and params is not None:
             self.plan.given.check(params)
 

@@ -182,11 +182,7 @@ def key_function(keys: Sequence[Expression], layout: Layout) -> Callable[[Row, A
 
 
 def _transformed(function: Function, transform: Callable[[Any], Any]) -> Function:
-    def transformed(row: Any, ctx: Any) -> Any:
-        value = function(row, ctx)
-        return None if value is None else transform(value)
-
-    return transformed
+    return lambda row, ctx: None if (value := function(row, ctx)) is None else transform(value)
 
 
 def join_keys_function(keys: Sequence[Expression], layout: Layout) -> Callable[[list[Row], Any], list[Any]]:
@@ -210,13 +206,9 @@ def row_key_function(types: Sequence[int]) -> Callable[[Row], tuple[Any, ...]] |
     transforms = [sort_key(oid) if oid else None for oid in types]
     if not any(transforms):
         return None
-
-    def row_key(row: Row) -> tuple[Any, ...]:
-        return tuple(
-            [
-                value if transform is None or value is None else transform(value)
-                for value, transform in zip(row, transforms, strict=True)
-            ]
-        )
-
-    return row_key
+    return lambda row: tuple(
+        [
+            value if transform is None or value is None else transform(value)
+            for value, transform in zip(row, transforms, strict=True)
+        ]
+    )

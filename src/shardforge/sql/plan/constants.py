@@ -14,6 +14,7 @@ Source: PostgreSQL 15, eval_const_expressions_mutator in src/backend/optimizer/u
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from copy import copy
 from functools import cache
 from typing import Any, Final, TypeVar
 
@@ -131,7 +132,7 @@ def with_constants(bound: B) -> tuple[B, DatabaseError | None, GivenConstants | 
     try:
         planning.look()
     except DatabaseError as error:
-        return bound, error, None
+        return bound, copy(error), None  # a copy has no traceback, whose frames would keep the session and its catalog
     if planning.nulls:
         bound = walk.replaced(bound, planning.nulls)
     return bound, None, (GivenConstants(bound) or None) if planning.computes_params or planning.nulls else None

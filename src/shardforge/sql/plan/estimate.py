@@ -17,7 +17,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics, value_codec
+from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics, TableStatistics, value_codec
 from shardforge.sql.plan.comparisons import (
     EQUAL,
     Comparison,
@@ -60,8 +60,17 @@ class Estimates:
     """Estimates about the columns of one statement."""
 
     def __init__(self, catalog: CatalogSnapshot) -> None:
-        self._catalog = catalog
+        self._catalog: CatalogSnapshot | None = catalog
+        self._kept: dict[int, TableStatistics | None] = {}
+        """After `finish`: the statistics of the tables that the statement reads."""
         self._sources: dict[ColumnId, _Source] = {}
+
+    def finish(self) -> None:
+        """Planning is over. Keep the statistics that EXPLAIN needs, and let go of the catalog, which may be large."""
+        assert self._catalog is not None, "a plan is finished once"
+        known = self._catalog.statistics  # a read through the catalog would make the plan depend on them
+        self._kept = {source.table.id: known.of(source.table) for source in each(self._sources.values())}
+        self._catalog = None
 
     def note(self, relation: Relation) -> None:
         """Learn which column of which table stands behind each column of a relation."""
@@ -99,13 +108,16 @@ class Estimates:
         """Whether a sample has seen rows of the table. If not, a load may just have brought any number."""
         return self._counted_rows(table) > 0
 
+    def _of_table(self, table: Table) -> TableStatistics | None:
+        return self._kept[table.id] if self._catalog is None else self._catalog.statistics_of(table)
+
     def _counted_rows(self, table: Table) -> float:
-        statistics = self._catalog.statistics_of(table)
+        statistics = self._of_table(table)
         return table.row_estimate if statistics is None else statistics.rows
 
     def of_index(self, table: Table, index: Index) -> IndexStatistics | None:
         """The statistics of an index."""
-        statistics = self._catalog.statistics_of(table)
+        statistics = self._of_table(table)
         return None if statistics is None else statistics.indexes.get(index.id)
 
     def _source(self, expression: Expression) -> _Source | None:
@@ -114,7 +126,7 @@ class Estimates:
 
     def _statistics(self, expression: Expression) -> ColumnStatistics | None:
         source = self._source(expression)
-        statistics = None if source is None else self._catalog.statistics_of(source.table)
+        statistics = None if source is None else self._of_table(source.table)
         return None if source is None or statistics is None else statistics.columns.get(source.attnum)
 
     def distinct(self, expression: Expression) -> float:

@@ -51,7 +51,8 @@ def plan(bound: BoundStatement, catalog: CatalogSnapshot, *, replica: bool = Fal
     bound, failure, given = with_constants(bound)
     switched = SWITCHES if off == "all" else frozenset(off.split(","))
     builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica), switched)
+    root = builder.query(bound) if isinstance(bound, tree.Query) else builder.change(bound)
+    builder.estimates.finish()
     if isinstance(bound, tree.Query):
-        return Plan("select", bound.outputs, builder.query(bound), builder.estimates, bound, failure, given)
-    root = builder.change(bound)
+        return Plan("select", bound.outputs, root, builder.estimates, bound, failure, given)
     return Plan(type(bound).__name__.lower(), bound.returning, root, builder.estimates, failure=failure, given=given)

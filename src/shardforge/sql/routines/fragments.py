@@ -94,8 +94,7 @@ def meaning_of(frame: Frame, fragment: Fragment) -> Meaning:
     """The names in force at a place of the body that runs."""
     body = frame.body
     records = {slot: (v.names, v.types) for slot, v in enumerate(frame.values) if isinstance(v, Record)}
-    catalog, preferred, collation = frame.host.catalog, body.preferred, body.collation
-    return Meaning(fragment.names, body.variables, records, catalog, preferred=preferred, collation=collation)
+    return Meaning(fragment.names, body.variables, records, preferred=body.preferred, collation=body.collation)
 
 
 def _prepare_value(frame: Frame, fragment: Fragment, target: tuple[int, int]) -> Value | Query:
@@ -122,7 +121,6 @@ def _bind_value(
     rows = bound.type == oids.RECORD or (is_row_type(bound.type) and bound.type != type_oid)
     if type_oid and type_oid != oids.RECORD and not (rows and is_row_type(type_oid)):  # fields go by position
         bound = cast(Scope(Shared(environment)), bound, type_oid, typmod)
-    meaning.read_again(environment.catalog)
     is_pure = dependence(bound) is not Dependence.ROW
     function = function_of_parameters(bound) if is_pure else compile_expression(bound, {})
     return Value(function, bound.type, meaning.shapes, environment.needs.listed(), None, is_pure)
@@ -296,7 +294,7 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
     variables = None
     if tables.relations:
         tables.slots = {f"${place + 1}": place for place in range(len(dynamic.using))}
-        variables = Meaning(tables, [Variable("", oid) for oid in types], {}, frame.host.catalog)
+        variables = Meaning(tables, [Variable("", oid) for oid in types], {})
     found = Rows((), [], 0)
     statements = parse(text)
     if most == AS_FETCHED and len(statements) > 1:

@@ -164,9 +164,7 @@ def only_expression(body: Compiled, environment: BindEnvironment) -> Expression 
 
 def _declare(body: Compiled, fragment: Fragment, environment: BindEnvironment) -> None:
     environment.parameter_types = [variable.type for variable in body.variables]
-    environment.variables = Meaning(
-        fragment.names, body.variables, {}, environment.catalog, preferred="column", collation=body.collation
-    )
+    environment.variables = Meaning(fragment.names, body.variables, {}, preferred="column", collation=body.collation)
 
 
 def _answer(node: Node, environment: BindEnvironment) -> Node | None:

@@ -100,7 +100,6 @@ class Meaning:
         names: Names,
         variables: Sequence[Variable],
         records: Mapping[int, Shape],
-        catalog: CatalogSnapshot,
         *,
         preferred: str = "",
         collation: str = "",
@@ -110,21 +109,10 @@ class Meaning:
         self._names = names
         self._variables = variables
         self._records = records
-        self._catalog = catalog
-        self._row_types: set[int] = set()
         self.shapes: dict[int, Shape] = {}
         """The records that were asked for their fields: what is bound holds as long as they keep them."""
 
-    def _row_fields(self, type_oid: int) -> Fields | None:
-        self._row_types.add(type_oid)
-        return row_fields(self._catalog, type_oid)
-
-    def read_again(self, recording: CatalogSnapshot) -> None:
-        """Look up the row types whose fields were asked for, so that the recording's plan depends on them."""
-        for type_oid in self._row_types:
-            recording.row_type(type_oid)
-
-    def find(self, names: Sequence[str]) -> Expression | None:
+    def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
         """See `bind.environment.Variables`."""
         found = self._names.find(names)
         if found is None:
@@ -134,7 +122,7 @@ class Meaning:
         expression: Expression = Param(slot, variable.type, variable.typmod)
         if variable.collation:
             expression = Collated(expression, variable.collation, variable.type, variable.typmod, explicit=False)
-        fields = self.fields(slot) if rest else None
+        fields = self.fields(slot, catalog) if rest else None
         for name in rest:
             if fields is None:
                 return None
@@ -143,19 +131,19 @@ class Meaning:
                 raise QueryError(f'record "{variable.name}" has no field "{name}"', "42703")
             _, type_oid, typmod = fields[place]
             expression = FieldSelect(expression, place, type_oid, typmod)
-            fields = self._row_fields(type_oid)
+            fields = row_fields(catalog, type_oid)
         return expression
 
-    def relation(self, name: str) -> tuple[int, Fields] | None:
+    def relation(self, name: str, catalog: CatalogSnapshot) -> tuple[int, Fields] | None:
         """See `bind.environment.Variables`."""
         found = self._names.all_relations().get(name)
-        return None if found is None else (found[0], self._row_fields(found[1]) or ())
+        return None if found is None else (found[0], row_fields(catalog, found[1]) or ())
 
-    def fields(self, index: int) -> Fields | None:
+    def fields(self, index: int, catalog: CatalogSnapshot) -> Fields | None:
         """See `bind.environment.Variables`."""
         variable = self._variables[index]
         if variable.type != oids.RECORD:
-            return self._row_fields(variable.type)
+            return row_fields(catalog, variable.type)
         shape = self._records.get(index)
         if shape is None:
             raise not_assigned(variable.name)

@@ -534,6 +534,7 @@ class Session(SessionState):
         """Give up advisory locks, channels, statements and temporary tables. Each goes also if one before it fails."""
         self.timer.stop()
         leaving = ExitStack()
+        leaving.callback(self.forget_catalog)  # a session has cycles, so it may be freed long after its end
         keeps = self.advisory_holds and temporary.schema_of(self)
         leaving.callback(self._drop_temporary, self.advisory.keep() if keeps else None)
         leaving.callback(self.instance.remove, self)

@@ -129,6 +129,11 @@ class SessionState(Process):
             known = self._known_names = names_of(catalog, self.settings, self.process_id)
         return known
 
+    def forget_catalog(self) -> None:
+        """Drop all that refers to a snapshot of the catalog. It is made again if it is needed."""
+        self._context = self._catalog_functions = None
+        self._known_names = self._functions_for = None
+
     def scope(self) -> tuple[object, ...]:
         """The part of a compiled body's key that tells how names are looked up."""
         return self.names().scope

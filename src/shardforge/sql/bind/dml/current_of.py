@@ -101,7 +101,7 @@ def _bind_current_of(scope: Scope, node: Node) -> Expression:
     table, name, variables = target.table, node["cursor_name"], scope.shared.env.variables
     if table is None:
         raise unsupported("WHERE CURRENT OF on a view")
-    cursor = (variables and variables.find([name])) or Const(name, oids.TEXT)
+    cursor = (variables and variables.find([name], scope.shared.catalog)) or Const(name, oids.TEXT)
     tests = []
     for place, part in enumerate(_key(table)):
         if part in _SYSTEM:

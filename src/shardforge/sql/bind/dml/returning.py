@@ -90,7 +90,8 @@ def row_aliases(scope: Scope, node: Node) -> dict[str, str]:
     variables = scope.shared.env.variables
     for side in ("old", "new"):
         meant = side not in (*aliases, *aliases.values()) and _mentions(node["exprs"], side)
-        if meant and not find_relation(scope, None, side, None) and not (variables and variables.find([side])):
+        meant = meant and not find_relation(scope, None, side, None)
+        if meant and not (variables and variables.find([side], scope.shared.catalog)):
             aliases[side] = side
     return aliases
 

@@ -130,7 +130,7 @@ def _or_variable(scope: Scope, names: list[str], column: Expression | None, loca
     variables = scope.shared.env.variables
     if variables is None or scope.shared.silent or (column is not None and variables.preferred == "column"):
         return column
-    variable = variables.find(names)
+    variable = variables.find(names, scope.shared.catalog)
     if variable is not None and column is not None and not variables.preferred:
         raise scope.shared.error(
             f'column reference "{".".join(names)}" is ambiguous',

@@ -64,7 +64,7 @@ def fields_of(shared: Shared, expression: Expression) -> Fields | None:
     if isinstance(expression, Call):
         return output_fields(proc_row(shared, expression.proc), expression.args) or None
     if isinstance(expression, Param) and shared.env.variables is not None:
-        return shared.env.variables.fields(expression.index)
+        return shared.env.variables.fields(expression.index, shared.catalog)
     if isinstance(expression, Relabel):
         return fields_of(shared, expression.arg)
     if isinstance(expression, Coalesce):

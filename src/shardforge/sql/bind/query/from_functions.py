@@ -167,7 +167,7 @@ def _scalar_name(row: pgdata.ProcRow | None, function: Node, alias: str | None) 
 def bind_given_rows(scope: Scope, name: str, alias: str) -> RangeItem | None:
     """A relation whose rows a routine holds in a variable; None when the name means none."""
     variables = scope.shared.env.variables
-    found = None if variables is None or scope.shared.silent else variables.relation(name)
+    found = None if variables is None or scope.shared.silent else variables.relation(name, scope.shared.catalog)
     if found is None:
         return None
     slot, fields = found

@@ -35,7 +35,7 @@ def statements_of(routine: Routine, environment: BindEnvironment) -> Iterator[Bo
     body = compiled(routine, types, routine.result_type, environment)
     for fragment in body.statements:
         names, node = NameUses(), parse(fragment.text)[0].node
-        meaning = Meaning(fragment.names, body.variables, {}, environment.catalog, preferred="column")
+        meaning = Meaning(fragment.names, body.variables, {}, preferred="column")
         known: list[int | None] = [variable.type for variable in body.variables]
         own = replace(environment, parameter_types=known, variables=meaning, names=names)
         yield BodyStatement(node, names, bind_statement(node, own), own)

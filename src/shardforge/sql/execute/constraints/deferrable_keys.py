@@ -11,6 +11,7 @@ Source: PostgreSQL 15, src/backend/commands/constraint.c (unique_key_recheck).
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from shardforge.scheduler.chunks import Pile
@@ -75,17 +76,18 @@ class _Constraint:
         own = index.index
         self._rule = rule
         timing = Timing(own.constraint_oid, own.deferrable, own.initially_deferred)
-        self._task = Task(change.table.id, timing, self._check)
+        self._task = Task(change.table.id, timing, partial(_check, rule))
 
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Look at the rows when the statement, or the transaction, ends."""
         due = run.spools.of(item for change in each(changes) for item in self._rule.due(change, run).items())
         run.queue(self._task, due, alone=alone)
 
-    async def _check(self, due: Sequence[tuple[bytes, Row]], run: Run) -> None:
-        for group in run.spools.groups(due, CHECKED_MAX):
-            await self._rule.check(dict(each(group)), run)
-            await run.changed()
+
+async def _check(rule: Rule, due: Sequence[tuple[bytes, Row]], run: Run) -> None:
+    for group in run.spools.groups(due, CHECKED_MAX):
+        await rule.check(dict(each(group)), run)
+        await run.changed()
 
 
 class _Key:

@@ -52,6 +52,7 @@ class ForeignKeys:
     def __init__(self, change: TableChange, writer: RowWriter) -> None:
         self._change = change
         self._references = [_Reference(change, referenced, writer) for referenced in change.references]
+        self._checks = [(reference, reference.task()) for reference in self._references]
         self._incoming: list[Incoming] | None = None
         self.any = bool(change.references or change.referencing)
 
@@ -74,8 +75,8 @@ class ForeignKeys:
 
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Inserted or updated rows: what they refer to must be there in the end. `alone`: see `WorkQueue.add`."""
-        for reference in self._references:
-            reference.expect(changes, run, alone=alone)
+        for reference, task in self._checks:
+            reference.expect(task, changes, run, alone=alone)
 
     def referenced(self, rows: Sequence[Row], run: Run) -> Iterator[bytes]:
         """The keys that the checks of new rows lock first, at the end of their statement."""
@@ -114,7 +115,10 @@ class _Reference:
         self._keys = ReferencedKeys(referenced)
         self._to_target = KeyTypes(change.table, self.key, referenced.target).to_target
         self.to_primary_key = self._keys.primary
-        self._task = Task(change.table.id, self.key, self._check, self._first_keys if self.to_primary_key else None)
+
+    def task(self) -> Task:
+        """A new task for its checks. The caller keeps it, because it would make a cycle here."""
+        return Task(self._change.table.id, self.key, self._check, self._first_keys if self.to_primary_key else None)
 
     def keys_of_rows(self, rows: Sequence[Row]) -> Iterator[bytes]:
         """The keys that rows refer to."""
@@ -129,11 +133,11 @@ class _Reference:
     def _key_of(self, values: Values) -> bytes | None:
         return None if None in values else self._keys.of(self._to_target(values))
 
-    def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
+    def expect(self, task: Task, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Check later that the rows which are new, or refer to other values now, refer to something."""
         deferred = run.exec.deferral.deferred(self.key)
         due = run.spools.of(self._due(changes, run, deferred=deferred))
-        run.queue(self._task, due, alone=alone or deferred)
+        run.queue(task, due, alone=alone or deferred)
 
     def _due(self, changes: Sequence[Changed], run: Run, *, deferred: bool) -> Iterator[Referring]:
         for key, old, new in each(changes):

@@ -73,12 +73,11 @@ def row_facts(table: Table) -> Callable[[bytes, bytes], tuple[Tid, int, int, int
     last = next(column for column in table.columns if column.id == parts[-1].column_id)
     numbered = last.id == ROWID_COLUMN or (len(parts) == 1 and last.type_oid in (20, 21, 23))
     number_of = row_codec(table).decoder([stored_positions(table)[last.id]]) if numbered else None
+    return lambda key, value: _facts(key, value, None if number_of is None else number_of(value)[0])
 
-    def facts(key: bytes, value: bytes) -> tuple[Tid, int, int, int, int]:
-        tid = tid_of(key, None if number_of is None else number_of(value)[0])
-        return tid, crc32(value) | 1, 0, 0, 0
 
-    return facts
+def _facts(key: bytes, value: bytes, number: int | None) -> tuple[Tid, int, int, int, int]:
+    return tid_of(key, number), crc32(value) | 1, 0, 0, 0
 
 
 class IndexWriter:

@@ -116,14 +116,14 @@ def both(left: _Function, right: _Function) -> _Function:
 
 def all_true(tests: list[_Function]) -> _Function:
     """Whether each is true."""
+    return lambda row, ctx: _passes(tests, row, ctx)
 
-    def passes(row: Any, ctx: Any) -> bool:
-        for test in tests:  # noqa: SIM110 - a generator for each row would cost more than the tests
-            if not test(row, ctx):
-                return False
-        return True
 
-    return passes
+def _passes(tests: list[_Function], row: Any, ctx: Any) -> bool:
+    for test in tests:  # noqa: SIM110 - a generator for each row would cost more than the tests
+        if not test(row, ctx):
+            return False
+    return True
 
 
 def either(left: _Function, right: _Function) -> _Function:

@@ -51,7 +51,6 @@ class Result:
             for clause, behavior in (("ON EMPTY", node.on_empty), ("ON ERROR", node.on_error))
         }
         self._raises = node.on_error.words == "ERROR"
-        self._select = {"JSON_VALUE": self._scalar, "JSON_QUERY": self._part, "JSON_EXISTS": _exists}[node.function]
         self._is_structured = types.is_array(node.type) or types.is_row_type(node.type)
         self._omits_quotes = node.omits_quotes or node.function == "JSON_VALUE"
         self._has_rules = isinstance(node.checks, tree.DomainCast) and bool(node.checks.not_null or node.checks.checks)
@@ -76,6 +75,11 @@ class Result:
         return self._of_item(_NULL, row, ctx)
 
     # ---- the item --------------------------------------------------------------------------------
+
+    def _select(self, evaluator: Evaluator) -> Any:
+        if self._node.function == "JSON_EXISTS":
+            return _exists(evaluator)
+        return self._scalar(evaluator) if self._node.function == "JSON_VALUE" else self._part(evaluator)
 
     def _scalar(self, evaluator: Evaluator) -> Any:
         """The item of JSON_VALUE, as the text that its type is to read."""

@@ -43,9 +43,9 @@ class IndexJoin(Operator):
         self.only_asks = kind in ("semi", "anti")
         """Whether it matters only that a left row has a partner."""
         self.has_effects = right.has_effects or has_effects(condition)
-        self._expectant: Expectant | None = None
+        self.ahead = _Ahead(right, None if self.only_asks else self.right_nulls, keeps_alone=self.keeps_alone)
         if right.access.single and right.judges_alike() and _keys_follow_from(left, right):
-            left.announce_to(self._expect)
+            left.announce_to(self.ahead.expect)
 
     def open(self, run: Run) -> Cursor:
         return self.open_over(self.left.open(run), run)
@@ -58,34 +58,49 @@ class IndexJoin(Operator):
         return self.left.first_scan()
 
     def announce_to(self, expectant: Expectant) -> None:
-        self._expectant = expectant
+        self.ahead.expectant = expectant
 
-    async def _expect(self, lefts: list[Row], run: Run) -> None:
-        """Look up the partners for many executions at once. On another node, each would cost a round trip."""
+
+class _Ahead:
+    """Looks up the partners for many executions of a join at once. On another node, each would cost a round trip.
+
+    The left operator refers to this and not to the join, which would make a cycle.
+    """
+
+    def __init__(self, right: TableScanOperator, right_nulls: Row | None, *, keeps_alone: bool) -> None:
+        """`right_nulls` is None for a join that gives out no right columns."""
+        self._right = right
+        self._right_nulls = right_nulls
+        self._keeps_alone = keeps_alone
+        self.expectant: Expectant | None = None
+
+    async def expect(self, lefts: list[Row], run: Run) -> None:
+        """These left rows were read ahead."""
         if run.resumes:
             return  # those executions may have a newer snapshot
-        keys = [self.right.access.key(row, run) for row in lefts]
-        found = await self.partners(keys, run)
+        keys = [self._right.access.key(row, run) for row in lefts]
+        found = await _partners_by_key(self._right, keys, run)
         run.subqueries[self] = found
-        if self._expectant is not None and not self.only_asks:
+        if self.expectant is not None and self._right_nulls is not None:
             joined = [
-                left + (found[key] or self.right_nulls)
+                left + (found[key] or self._right_nulls)
                 for left, key in zip(lefts, keys, strict=True)
-                if self.keeps_alone or found[key] is not None
+                if self._keeps_alone or found[key] is not None
             ]
-            await self._expectant(joined, run)
+            await self.expectant(joined, run)
 
-    async def partners(self, keys: list[bytes | None], run: Run) -> Partners:
-        """The row under each unique key, or None. Each key is read and decoded once."""
-        yield_point()
-        found: Partners = dict.fromkeys(keys)
-        wanted = [key for key in found if key is not None]
-        run.exec.usage.of(self.right.access.used).scans += len(wanted)
-        entries = await present(wanted, run)
-        rows = await self.right.rows_of_entries(entries, run)
-        for entry, row in zip(entries, rows, strict=True):
-            found[entry[0]] = row
-        return found
+
+async def _partners_by_key(right: TableScanOperator, keys: list[bytes | None], run: Run) -> Partners:
+    """The row under each unique key, or None. Each key is read and decoded once."""
+    yield_point()
+    found: Partners = dict.fromkeys(keys)
+    wanted = [key for key in found if key is not None]
+    run.exec.usage.of(right.access.used).scans += len(wanted)
+    entries = await present(wanted, run)
+    rows = await right.rows_of_entries(entries, run)
+    for entry, row in zip(entries, rows, strict=True):
+        found[entry[0]] = row
+    return found
 
 
 def _keys_follow_from(left: Operator, right: TableScanOperator) -> bool:
@@ -168,9 +183,9 @@ class _LookUps(Cursor):
         """The one partner of each row by a unique key."""
         join, run = self._join, self._run
         keys = [join.right.access.key(row, run) for row in lefts]
-        found: Partners | None = run.subqueries.get(join)
+        found: Partners | None = run.subqueries.get(join.ahead)
         if found is None or not all(key in found for key in keys):
-            found = await join.partners(keys, run)
+            found = await _partners_by_key(join.right, keys, run)
         return [found[key] for key in keys]
 
     def _joined_to_points(self, lefts: list[Row], rights: list[Row | None]) -> list[Row]:

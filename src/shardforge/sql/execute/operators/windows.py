@@ -88,10 +88,10 @@ class Window(Operator):
         function = window_function(call.name)
         if function is None:
             raise unsupported(f"window function {call.name}")
-        arguments = row_function(call.args, layout)
+        arguments, frames = row_function(call.args, layout), self._frames  # to keep `self` would make a cycle
 
         def compute(rows: Sequence[Row], peers: Peers, run: Any) -> Iterable[Any]:
-            frame_of = self._frames.finder(rows, peers.start, peers.end, run)
+            frame_of = frames.finder(rows, peers.start, peers.end, run)
             return function(Partition(_Arguments(rows, arguments, run), peers.start, peers.end, frame_of))
 
         return compute
@@ -101,9 +101,9 @@ class Window(Operator):
             raise QueryError("DISTINCT is not implemented for window functions", "0A000")
         if call.order_by:
             raise QueryError("aggregate ORDER BY is not implemented for window functions", "0A000")
-        compiled = accumulator(call, layout)
+        compiled, frames = accumulator(call, layout), self._frames
         # A state that is changed in place cannot be ended and then go on.
-        growing = self._frames.growing and call.name in (
+        growing = frames.growing and call.name in (
             "count",
             "sum",
             "min",
@@ -115,7 +115,7 @@ class Window(Operator):
         )
 
         def grown(rows: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
-            ends = self._frames.bounds(rows, peers.start, peers.end, run).last
+            ends = frames.bounds(rows, peers.start, peers.end, run).last
             state, done, last, value = compiled.begin(run, run.account), 0, -1, None
             step = _rows_at_once(rows)
             for end in ends:
@@ -129,7 +129,7 @@ class Window(Operator):
                 yield value
 
         def afresh(rows: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
-            frame_of = self._frames.finder(rows, peers.start, peers.end, run)
+            frame_of = frames.finder(rows, peers.start, peers.end, run)
             remembered: tuple[Sequence[int], Any] | None = None
             step = _rows_at_once(rows)
             for at in range(len(rows)):

@@ -15,7 +15,6 @@ from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import Statement, checked
-from shardforge.sql.routines.variables import Meaning
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.names import Names
 from shardforge.sql.session.plan_cache import parameterize, values_plans
@@ -68,10 +67,7 @@ def prepare_unshared(
 
     def make(recording: RecordingCatalog, path: tuple[str, ...]) -> Prepared:
         recording.dependencies.complete = is_planned(statement.node)  # a command's columns were not recorded
-        made = prepare_statement(statement, types, recording, session.settings, path, columns, variables)
-        if isinstance(variables, Meaning):
-            variables.read_again(recording)
-        return made
+        return prepare_statement(statement, types, recording, session.settings, path, columns, variables)
 
     prepared = _counted(session, session.names(), catalog, "unshared" if variables is None else "routine", make)
     query = carried_query(statement.node)
