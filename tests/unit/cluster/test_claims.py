@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
+
 from shardforge.cluster import claims
 from shardforge.cluster.claims import Account, Claims, awaited, claim_above, floors_of, lost_commits, objection
+from shardforge.errors import NetworkError
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import ConfState
+from shardforge.shard.detours import Detours
 from shardforge.shard.repair.floors import Floor
+from tests.fabric import Fabric
 
 ME = NodeId(3)
 MEMBERS = [NodeId(node) for node in range(1, 6)]
@@ -28,6 +33,18 @@ def test_a_claim_that_was_seen_shuts_out_the_lower_ones() -> None:
     assert [known.admit(ME, claim) for claim in (0, first, first, 0, second, first)] == [1, 1, 1, 0, 1, 0]
     assert ended == [ME, ME]
     assert claim_above([first, second], 0) > second
+
+
+async def test_a_superseded_process_is_not_heard_by_way_of_a_node_that_knows_nothing_of_it() -> None:
+    fabric, known = Fabric(), Claims()
+    one, _two, three = (Detours(node, fabric.network(node)) for node in MEMBERS[:3])
+    one.admit, three.ways = known.admit, {NodeId(1): [NodeId(2), NodeId(1)]}
+    one.serve("echo", lambda _sender, body: body)
+    three.claim = known.known[ME] = 5
+    assert await three.call(NodeId(1), "echo", b"x") == b"x"
+    known.admit(ME, 6)
+    with pytest.raises(NetworkError, match="has taken over as node 3"):
+        await three.call(NodeId(1), "echo", b"x")
 
 
 def test_a_rival_or_a_higher_claim_stops_a_process_unless_its_directory_was_restored_in_place() -> None:

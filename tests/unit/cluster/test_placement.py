@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 import pytest
 
+from shardforge.cli.cluster import copies_lost
 from shardforge.cluster.goal import Goal, next_step
 from shardforge.cluster.leaders import Transfer, transfers_of
 from shardforge.cluster.liveness import Sight
@@ -141,6 +142,16 @@ def test_an_operator_shrinks_a_cluster_by_leave_or_by_the_factor() -> None:
     assert goal(view(1, 2, 3, draining=(3,), factor=1), shard(1, 2)) == Goal(nodes(1), nodes())
     assert goal(view(1, 2, 3, 4, 5, draining=(4, 5), factor=5), shard(1, 2, 3, 4)).voters == nodes(1, 2, 3)
     assert goal(view(1, 2, 3, 4, 5, draining=(4, 5), down=(4, 5)), shard(1, 2, 3, 4)).voters == nodes(1, 2, 3)
+
+
+def test_the_operator_is_told_beforehand_that_a_lost_node_keeps_its_votes() -> None:
+    def warning(count: int, *, alive: bool) -> str:
+        usual = {"state": "active", "observer": False, "alive": alive}
+        return copies_lost({"nodes": [{"id": n, "machine": n, **usual} for n in range(count)], "copies_wanted": 5}, 1)
+
+    assert "4 of 5 voters" in warning(5, alive=False)
+    assert "keeps its votes" in warning(4, alive=False)
+    assert "3 of 5 voters" in warning(4, alive=True)
 
 
 def test_a_node_leaves_only_if_the_voters_that_stay_can_decide() -> None:
