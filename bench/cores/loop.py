@@ -268,8 +268,8 @@ class Core(asyncio.AbstractEventLoop):
     def busy_ns(self) -> tuple[int, int]:
         return int(self.busy * 1e9), 0
 
-    def process_ns(self) -> int:
-        return self.busy_ns()[0]
+    def spent(self) -> tuple[int, int]:
+        return self.busy_ns()[0], 0
 
     sleep = staticmethod(asyncio.sleep)
 

@@ -31,8 +31,8 @@ class Clock(Protocol):
         """The nanoseconds for which the calling thread has run, and those for which it has waited for a core."""
         ...
 
-    def process_ns(self) -> int:
-        """The nanoseconds for which all threads of this process have run."""
+    def spent(self) -> tuple[int, int]:
+        """The nanoseconds for which all threads have run, and the bytes that the calling one has read from disks."""
         ...
 
     async def sleep(self, seconds: float) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import resource
 import time
 from pathlib import Path
 from time import clock_gettime_ns, time_ns
@@ -10,6 +11,8 @@ from typing import Final
 
 # CLOCK_BOOTTIME counts suspended time, which a lease must; other systems have the monotonic clock only.
 _MONOTONIC: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
+_BLOCK_BYTES: Final = 512
 
 
 class SystemClock:
@@ -31,9 +34,9 @@ class SystemClock:
             waited = 0
         return time.thread_time_ns(), waited
 
-    def process_ns(self) -> int:
-        """The nanoseconds for which all threads of this process have run."""
-        return time.process_time_ns()
+    def spent(self) -> tuple[int, int]:
+        """The nanoseconds for which all threads have run, and the bytes that this one has read from disks."""
+        return time.process_time_ns(), _BLOCK_BYTES * resource.getrusage(_THREAD).ru_inblock
 
     async def sleep(self, seconds: float) -> None:
         """Return after `seconds`."""

@@ -97,7 +97,7 @@ class View:
     ) -> None:
         """`full`: nodes whose disks are: they get nothing more, and lead nothing that another can lead.
 
-        `excluded`: nodes that are sick, or behind cut links. They get nothing either, and hand over their shards by themselves.
+        `excluded`: nodes that are sick, or behind cut links. They get nothing either, and hand over by themselves.
         `roomless`: nodes that can open no more files. They get no new replica, and lead as before.
         """
         members = list(members)

@@ -24,7 +24,7 @@ CONFIRMING_ROUNDS: Final = 3
 LAGS: Final = 5
 """A sync or a probe waits for event loops about so many times."""
 SYNC_MS: Final = 100
-PAUSE_MS: Final = 10
+PAUSE_MS: Final = 8
 CORE_WAIT_MS: Final = 400
 ROUND_TRIP_MS: Final = 40
 """Below these four limits a vital is harmless, however much better the others are."""
@@ -59,10 +59,15 @@ class Symptom(msgspec.Struct, frozen=True, array_like=True):
     """Whether it has gone, and the node is on probation."""
 
     @property
+    def verdict(self) -> str:
+        """What is said of a node that is sick by it."""
+        return f"is sick ({self.cause}): {self.words}"
+
+    @property
     def words(self) -> str:
         """The cause as a clause."""
         if self.is_over:
-            return f"it has recovered ({self.cause}), and has to stay well for a while"
+            return "it has recovered, and has to stay well for a while"
         return _WORDS[self.cause].format(self.milliseconds)
 
 

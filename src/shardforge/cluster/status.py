@@ -133,7 +133,7 @@ def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tu
         return UNAVAILABLE, f"The cluster is unavailable: {', and '.join(['this node reaches no majority', *faults])}."
     if silent := [node["id"] for node in nodes if not node["alive"]]:
         faults.append(f"{_named(silent)} {'does' if len(silent) == 1 else 'do'} not answer")
-    faults += [f"node {node['id']} is sick ({node['sickness']})" for node in nodes if node["sick"]]
+    faults += [f"node {node['id']} is sick ({node['sick']}: {node['sickness']})" for node in nodes if node["sick"]]
     if full := [node["id"] for node in nodes if node["alive"] and node["disk"] == "full"]:
         faults.append(f"the disk is full at {_named(full)}")
     wrong_clocks = {node["id"]: node["clock_offset_us"] for node in nodes if node["alive"] and node["clock_wrong"]}

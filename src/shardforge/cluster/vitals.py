@@ -19,6 +19,10 @@ ROUNDS: Final = 6
 PAUSE_ROUNDS: Final = 12
 """A process that pauses again and again may run well for some rounds in between."""
 RECENT_ROUNDS: Final = 4
+QUICKEST_ROUNDS: Final = 3
+"""So few that they all lie after a change, when that is found."""
+MS_A_READ_BYTE: Final = 10 / 4096
+"""A sound disk may have to seek for each page."""
 SILENT_ROUNDS: Final = 3
 """After so many rounds without an answer, the round trips of a link tell nothing any more."""
 
@@ -32,9 +36,9 @@ class Vitals(msgspec.Struct, frozen=True, array_like=True):
     sync: int = 0
     """The longest sync of a log, finished or not."""
     lag: int = 0
-    """How long a message waits for the event loop, for whatever reason."""
+    """How long a message waits for the event loop, for whatever reason. It explains other vitals, so a stall counts."""
     pause: int = 0
-    """The part of the lag in which the process has neither worked nor waited for a core."""
+    """The part of the lag in which the process has neither worked, read a disk nor waited for a core."""
     work: int = 0
     """The processor time of each second."""
     core_wait: int = 0
@@ -56,13 +60,15 @@ class Nap(NamedTuple):
     """Its wait for a core."""
     work: float
     """The processor time of all threads."""
+    read: int = 0
+    """The bytes that the thread has read from disks."""
 
     @property
     def paused(self) -> float:
         """The lateness that no work explains."""
         # Another thread may hold the interpreter, and waits for a core as much as this one does.
         others = max(0.0, self.work - self.ran) * (1 + self.waited / max(self.ran, 1.0))
-        return max(0.0, self.late - self.ran - self.waited - others)
+        return max(0.0, self.late - self.ran - self.waited - others - self.read * MS_A_READ_BYTE)
 
 
 class Series:
@@ -87,7 +93,7 @@ class _Link:
 
     def __init__(self) -> None:
         self.trips: list[float] = []
-        self.means, self.quickest = Series(), Series()
+        self.means, self.quickest = Series(), Series(QUICKEST_ROUNDS)
         self.silent_rounds = SILENT_ROUNDS
 
     def end_round(self) -> None:
@@ -136,7 +142,7 @@ class Chart:
         links = self._answering()
         return Vitals(
             self._sync.level,
-            self._lag.level,
+            round(sum(self._lag.figures) / ROUNDS),
             self._pause.level,
             self._work.level,
             self._core_wait.level,

@@ -29,7 +29,8 @@ SHORTEST_ROUND_SECONDS: Final = 0.8 * ROUND_SECONDS
 TIMER_SECONDS: Final = 0.01
 """A timer may ring so much too soon."""
 FURTHER_PROBES: Final = 2
-"""After each nap while a link is slow. One probe a round would take too long to show a loss of packets."""
+FURTHER_SECONDS: Final = 0.1
+"""So many probes go so often while a link is slow. One a round would take too long to show a loss of packets."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -136,10 +137,12 @@ class LinkWatch:
 
     async def _wait_for_answers(self) -> None:
         now = self._services.client.now
-        end = now() + self._pause()
+        probed_at = now()
+        end = probed_at + self._pause()
         await self.health.nap(end - now())
         while (left := end - now()) > TIMER_SECONDS:
-            if self.health.has_slow_link:
+            if self.health.has_slow_link and now() - probed_at >= FURTHER_SECONDS:
+                probed_at = now()
                 self._probe_some()
             await self.health.nap(left)
 

@@ -25,6 +25,9 @@ from shardforge.shard.services import ShardServices
 from shardforge.versions import ClusterVersion
 
 NAP_SECONDS: Final = (0.03, 0.22)
+LATE_MS: Final = 10
+SHORTER: Final = 5
+"""Naps are shorter for a second after a late one, because all work during a nap excuses its lateness."""
 GOLDEN_RATIO: Final = 0.618034
 """It makes the naps uneven. Even ones could keep in step with a limit of processor time, and never meet it."""
 
@@ -46,6 +49,7 @@ class SickWatch:
         self._chart = Chart(self._host.node)
         self._diagnosis = Diagnosis()
         self._phase = 0.0
+        self._short_until_ns = 0
 
     @property
     def condition(self) -> Condition:
@@ -55,7 +59,7 @@ class SickWatch:
     def sickness(self) -> str:
         """Why this node is sick. Empty if it is not."""
         symptom = self.sick.get(self._host.node)
-        return "" if symptom is None else f"this node is sick: {symptom.words}"
+        return "" if symptom is None else f"this node {symptom.verdict}"
 
     def badly_linked(self, others: Mapping[NodeId, Condition]) -> frozenset[NodeId]:
         """The nodes that should be excluded rather than others."""
@@ -65,21 +69,27 @@ class SickWatch:
 
     async def nap(self, seconds_max: float) -> None:
         """Sleep for a part of the round, and note how late that ends. A node at rest sleeps through the round."""
-        self._phase = (self._phase + GOLDEN_RATIO) % 1
-        seconds = NAP_SECONDS[0] + self._phase * (NAP_SECONDS[1] - NAP_SECONDS[0])
-        if (
-            seconds + NAP_SECONDS[0] > seconds_max
-            or self._host.stillness is not None
-            or self._services.client.is_alone()
-        ):
-            seconds = seconds_max
-        before = self._times()
+        seconds, before = self._length(seconds_max), self._readings()
         await self._clock.sleep(seconds)
-        passed, ran, waited, work = ((now - then) / 1e6 for now, then in zip(self._times(), before, strict=True))
-        self._chart.note_nap(Nap(1000 * seconds, max(0.0, passed - 1000 * seconds), ran, waited, work))
+        *times, read = (now - then for now, then in zip(self._readings(), before, strict=True))
+        passed, ran, waited, work = (nanoseconds / 1e6 for nanoseconds in times)
+        nap = Nap(1000 * seconds, max(0.0, passed - 1000 * seconds), ran, waited, work, read)
+        self._chart.note_nap(nap)
+        if nap.late > LATE_MS:
+            self._short_until_ns = self._clock.monotonic_ns() + 1_000_000_000
 
-    def _times(self) -> tuple[int, ...]:
-        return self._clock.monotonic_ns(), *self._clock.busy_ns(), self._clock.process_ns()
+    def _length(self, seconds_max: float) -> float:
+        if self._host.stillness is not None or self._services.client.is_alone():
+            return seconds_max
+        self._phase = (self._phase + GOLDEN_RATIO) % 1
+        shortest, longest = NAP_SECONDS
+        seconds = shortest + self._phase * (longest - shortest)
+        if self._clock.monotonic_ns() < self._short_until_ns:
+            seconds /= SHORTER
+        return seconds if seconds + shortest < seconds_max else seconds_max
+
+    def _readings(self) -> tuple[int, ...]:
+        return self._clock.monotonic_ns(), *self._clock.busy_ns(), *self._clock.spent()
 
     def note_trip(self, node: NodeId, taken_ns: int) -> None:
         """A probe was answered."""

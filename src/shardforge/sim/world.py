@@ -168,9 +168,9 @@ class SimClock:
         """Work takes no virtual time, so the node is busy only while its core is said to be full."""
         return 0, self._waited_ns - max(0, self._full_until_ns - self.monotonic_ns())
 
-    def process_ns(self) -> int:
-        """A simulated node has one thread."""
-        return self.busy_ns()[0]
+    def spent(self) -> tuple[int, int]:
+        """A simulated node has one thread, and its files are in memory."""
+        return self.busy_ns()[0], 0
 
     def fill_core(self, seconds: float) -> None:
         """Let the next seconds, and no more, count as time in which the node waits for its core."""

@@ -41,9 +41,9 @@ def test_a_controller_whose_disk_hangs_hands_over_and_is_named(tmp_path: Path) -
                 client.execute("INSERT INTO t VALUES (1)")
                 status = cluster.until(lambda status: status["serving_node"] not in (None, sick))
                 assert {node["id"]: node["sick"] for node in status["nodes"] if node["sick"]} == {sick: "disk"}
-                assert f"node {sick} is sick (its disk takes " in command_at(well, "cluster", "status").stdout
+                assert f"node {sick} is sick (disk: its disk takes " in command_at(well, "cluster", "status").stdout
                 code, text = page(ports[sick], "/readyz")
-                assert (code, text.startswith("not ready: this node is sick: its disk")) == (503, True)
+                assert (code, text.startswith("not ready: this node is sick (disk): its disk")) == (503, True)
                 assert 'shardforge_sick{cause="disk"} 1.0' in page(ports[sick], "/metrics")[1]
             cluster.until(lambda status: status["health"] == "healthy")
             assert client.execute("SELECT id FROM t").fetchall() == [(1,)]

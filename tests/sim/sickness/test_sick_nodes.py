@@ -55,7 +55,8 @@ def play_one(ailment: str, sick: int) -> None:
         await spread(cluster)
         assert await judge_one(cluster.world, cluster.nodes, cluster[sick], ailment, 0.2) == []
         assert sick_at(cluster, 3) == {sick: CAUSES[ailment]}
-        assert any(f"node {sick} is sick: " in one["event"] for one in cluster[cluster.controller].controller.events)
+        events = [one["event"] for one in cluster[cluster.controller].controller.events]
+        assert any(event.startswith(f"node {sick} is sick ({CAUSES[ailment]}): ") for event in events)
 
     run_scene(scene)
 

@@ -52,7 +52,19 @@ def test_work_of_any_thread_explains_a_late_wake_up() -> None:
     assert Nap(100, late=300, ran=60, waited=240, work=60).paused == 0
     assert Nap(100, late=300, ran=2, waited=0, work=310).paused == 0
     assert Nap(100, late=300, ran=5, waited=20, work=65).paused == 0
+    assert Nap(100, late=300, ran=5, waited=5, work=5, read=200_000).paused == 0
     assert Nap(100, late=300, ran=5, waited=5, work=5).paused == 290
+
+
+def test_one_stall_explains_the_sync_and_the_probes_that_it_holds_up() -> None:
+    """They count twice: when the stalled round ends, and when they end in the next one."""
+    chart = Chart(1)
+    for late, taken in [(6000, 6000), (0, 6010), *[(0, 1)] * 8]:
+        chart.note_nap(Nap(500, late, ran=1, waited=0, work=1))
+        chart.note_trip(2, taken)
+        chart.note_trip(3, taken)
+        chart.end_round(taken, [2, 3])
+        assert cause_among(chart.vitals(THREE), WELL, WELL) is None
 
 
 def test_a_node_needs_only_the_links_to_a_majority() -> None:

@@ -33,5 +33,5 @@ class Troubles(NamedTuple):
         news = in_words({link: cut for link, cut in self.links.items() if cut and not before.links.get(link)})
         if before.links and not self.links:
             news.append("no link between running nodes is cut any more")
-        news += [f"node {node} is sick: {one.words}" for node, one in self.sick.items() if node not in before.sick]
+        news += [f"node {node} {one.verdict}" for node, one in self.sick.items() if node not in before.sick]
         return news + [f"node {node} is not sick any more" for node in before.sick if node not in self.sick]
