@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
-from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, ShardId, Timestamp, TxnId
+from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.scheduler.yielding import free_later
 from shardforge.shard.client import Shard, ShardClient, ask_all, call_all
@@ -93,8 +93,8 @@ class Coordinator:
         self.active = 0
         self.live: dict[TxnId, Transaction] = {}
         """The transactions that some leader knows of, until their outcome is known."""
-        self.lone: set[TxnId] = set()
-        """The lone changes that have no answer yet. Their receipts have to stay."""
+        self.lone: dict[TxnId, NodeId] = {}
+        """The lone changes that have no answer yet, each with its leader's node. Their receipts have to stay."""
         self.records = SpentRecords(client)
         self.tasks = Tasks()
         self._incarnation_bits = 0 if membership is None else membership.incarnation << COUNTER_BITS

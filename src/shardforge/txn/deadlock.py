@@ -44,6 +44,7 @@ class DeadlockSearch:
 
     def __init__(self, coordinator: Coordinator, membership: Membership) -> None:
         self._live = coordinator.live
+        self._lone = coordinator.lone
         self._waits = coordinator.waits
         self._membership = membership
         membership.calls.answer(TRACE, self._on_trace)
@@ -148,9 +149,11 @@ class DeadlockSearch:
         return found
 
     def places_of(self, txn: TxnId) -> list[int]:
-        """The processes in which a transaction of this process has asked for a lock that it does not have yet."""
+        """The processes in which a transaction or lone change of this process may wait for a lock."""
         if txn in self._waits.away:
             return list(self._membership.roster)
+        if txn in self._lone:
+            return self._incarnations_at(self._lone[txn])
         transaction = self._live.get(txn)
         return self._incarnations_at(transaction.waits_at) if transaction is not None and transaction.waits_at else []
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final
 
 from shardforge.ids import ShardId, TxnId
@@ -19,7 +19,7 @@ KEYS_A_PAGE: Final = 4_000
 class ReclaimedLocks:
     """Tells leaders which of this process's transactions live, and which locks they hold."""
 
-    def __init__(self, incarnation: int, live: dict[TxnId, Transaction], lone: set[TxnId]) -> None:
+    def __init__(self, incarnation: int, live: dict[TxnId, Transaction], lone: Container[TxnId]) -> None:
         self._incarnation = incarnation
         self._live = live
         self._lone = lone

@@ -12,7 +12,7 @@ from shardforge.errors import DatabaseError
 from shardforge.server.pgwire import frontend
 from shardforge.server.pgwire.backend import message
 from shardforge.server.pgwire.extended import Extended
-from shardforge.shard.leader.messages import ChangeRow, LockRow, Renew
+from shardforge.shard.leader.messages import ChangeRow, FindReceipt, LockRow, Renew
 from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.execute.fastpath import onerow
@@ -209,12 +209,14 @@ async def a_cancel_comes_after_the_commit(s: Stage) -> None:
 
 async def a_table_is_locked_after_an_unknown_outcome(s: Stage) -> None:
     await teach(s.client, add(s.a, 0))
-    held = s.hold(ChangeRow, count=None)
+    held, withdrawal = s.hold(ChangeRow, count=None), s.hold(FindReceipt, count=None)
     assert await s.client.outcome("SET statement_timeout = 50", add(s.a)) == "40003"
     locked = s.other.start("BEGIN", "LOCK TABLE t IN SHARE MODE")
     await moment()
     assert not locked.done(), "the table is locked, though the change may yet be committed"
     held.release()
+    await moment()
+    withdrawal.release()
     assert await locked == "ok"
     assert await s.other.value(read(s.a)) == 1
 

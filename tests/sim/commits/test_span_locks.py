@@ -11,6 +11,7 @@ import pytest
 from shardforge.shard.leader import reclaim, recovery, span_locks
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.lone_changes import Draft
+from shardforge.shard.leader.lone_waits import LoneWait
 from shardforge.shard.leader.messages import Finish, LockSpans, Prewrite, Unlock
 from shardforge.shard.leader.pending import Pending, PendingCommit
 from shardforge.shard.leader.span_resolution import SpanResolution
@@ -86,6 +87,25 @@ async def a_waiter_does_not_get_a_row_that_a_span_takes_over(cluster, large, oth
     await escalated(cluster, large, LOCK, NEXT)
     assert await waiting == "55P03"
     await large.run("ROLLBACK")
+
+
+async def lone_changes_wait_for_spans_and_then_share_an_entry(cluster, large, other) -> None:
+    """They first wait for the row's own lock, which a span takes over."""
+    sql = "UPDATE t SET n = n + 1 WHERE id = 40"
+    for _ in range(3):
+        await other.run(sql)
+    await large.run("SELECT FROM t WHERE id = 40 FOR UPDATE")
+    changes = [(await cluster.session(node)).start(sql) for node in (OTHER, OTHER, LEADER, LEADER)]
+    leader = leader_of(cluster)
+    await until(lambda: leader.locks.waiting == len(changes))
+    await escalated(cluster, large, LOCK, NEXT)
+    await asyncio.sleep(0.1)
+    assert leader.locks.waiting == len(leader.lone.running) == len(changes)
+    before = leader.replica.applied
+    await large.run("COMMIT")
+    assert await asyncio.gather(*changes) == ["ok"] * len(changes)
+    assert leader.replica.applied == before + 1
+    assert await other.value("SELECT n FROM t WHERE id = 40") == 3 + len(changes)
 
 
 async def a_row_that_was_locked_before_stays_its_holders(cluster, large, other) -> None:
@@ -167,7 +187,11 @@ MUTANTS = {
     ),
     "lone changes pass spans": (
         locked_rows_stay_locked_and_new_ones_pass,
-        mutated(Draft.lock, "if self._leader.meets_spans(", "if False and ("),
+        mutated(Draft.lock, "if leader.spans else", "if False else"),
+    ),
+    "lone changes fail when spans change": (
+        lone_changes_wait_for_spans_and_then_share_an_entry,
+        mutated(LoneWait._go_on, " or isinstance(ending, SpansChangedError)", ""),
     ),
     "waiters stay in their queues": (
         a_waiter_does_not_get_a_row_that_a_span_takes_over,

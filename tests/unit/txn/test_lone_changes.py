@@ -51,9 +51,11 @@ def look(draft: Draft) -> bytes:
     return draft.read(draft.key) or b""
 
 
-def send(store: LoneStore, key: bytes, change: Callable[[Draft], bytes] = append) -> asyncio.Future[ChangeAnswer]:
+def send(
+    store: LoneStore, key: bytes, change: Callable[[Draft], bytes] = append, began_us: int | None = None
+) -> asyncio.Future[ChangeAnswer]:
     answer = asyncio.get_running_loop().create_future()
-    LoneChange(store.coordinator, store.coordinator.lone_shard(key), key, answer.set_result).send(change)
+    LoneChange(store.coordinator, store.coordinator.lone_shard(key), key, answer.set_result).send(change, began_us)
     return answer
 
 
@@ -97,6 +99,38 @@ async def test_only_a_conflicting_lock_declines(store: LoneStore) -> None:
     assert await send(store, A) == DECLINED
     assert (await send(store, B)).result == b"x"
     await holder.rollback()
+
+
+@given_by(on_store)
+async def test_a_change_waits_for_its_row_only_if_its_sender_can_withdraw_it(store: LoneStore) -> None:
+    """The calls of release 0.4.0 lack the beginning of their transaction."""
+    await send(store, A)
+    holder = store.coordinator.begin(Isolation.READ_COMMITTED)
+    await holder.lock([A], LockStrength.SHARE, WaitPolicy.BLOCK)
+    waiting = send(store, A, began_us=1)
+    assert await send(store, A) == DECLINED
+    assert not waiting.done()
+    await holder.rollback()
+    assert (await waiting).result == b"xx"
+
+
+@given_by(on_store)
+async def test_a_change_keeps_its_row_while_it_waits_for_a_stronger_lock(store: LoneStore) -> None:
+    def changes_a_unique_column(draft: Draft) -> bytes:
+        value = append(draft)
+        draft.lock(draft.key, LockStrength.UPDATE)
+        return value
+
+    await send(store, A)
+    first, second = (store.coordinator.begin(Isolation.READ_COMMITTED) for _ in range(2))
+    await first.lock([A], LockStrength.SHARE, WaitPolicy.BLOCK)
+    await second.lock([A], LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
+    sent = [send(store, A, change, began_us=1) for change in (changes_a_unique_column, append)]
+    await first.rollback()
+    await send(store, B)
+    assert not any(one.done() for one in sent)
+    await second.rollback()
+    assert [one.result for one in await asyncio.gather(*sent)] == [b"xx", b"xxx"]
 
 
 @given_by(on_store)

@@ -210,6 +210,11 @@ class LockTable:
             return ()
         return tuple(row.holders.items()) if isinstance(row, _Row) else (row,)
 
+    def first_waiter(self, key: bytes) -> TxnId | None:
+        """The transaction at the head of the row's queue."""
+        row = self._rows.get(key)
+        return row.queue[0].txn if isinstance(row, _Row) and row.queue else None
+
     def entries(self) -> Iterator[tuple[bytes, TxnId, LockStrength, bool]]:
         """(key, transaction, strength, granted) of every lock and waiter. Others run meanwhile, where they are many."""
         for key in chain.from_iterable(map(each, map(list, self._rows.parts()))):

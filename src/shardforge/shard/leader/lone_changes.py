@@ -2,7 +2,8 @@
 
 The lone changes of a turn are one batch, with one holder of their locks, one pending commit and one command. Each has a
 timestamp of its own, in the order of their arrival, so a change may build on an earlier one of its batch. A change
-waits only for an earlier batch. Whatever else is in its way declines it, and its sender takes the ordinary way.
+waits for an earlier batch, and for a transaction that has its row (`lone_waits`). Whatever else is in its way declines
+it, and its sender takes the ordinary way.
 
 Invariant: only the first copy of a call is carried out, and all copies get its answer (`receipts`). The locks
 never leave the tenure, so no lock reclaim knows of them (rule R4).
@@ -22,6 +23,7 @@ from shardforge.shard.command import CommitEach, KeyValue, Outcome
 from shardforge.shard.leader.allocation import Writer
 from shardforge.shard.leader.garbage import note_superseded
 from shardforge.shard.leader.locks import CONFLICTS, LockStrength
+from shardforge.shard.leader.lone_waits import LoneWait, Obstacle, has_row
 from shardforge.shard.leader.messages import (
     DECLINED,
     ChangeAnswer,
@@ -33,6 +35,7 @@ from shardforge.shard.leader.messages import (
     MovedError,
 )
 from shardforge.shard.leader.pending import PendingCommit
+from shardforge.shard.leader.span_locks import spans_in_way
 from shardforge.shard.replies import Later
 from shardforge.shard.weights import COMMAND_BYTES_MAX, size_of
 from shardforge.storage.newest_cache import Entry
@@ -52,12 +55,17 @@ class Draft(Later[ChangeAnswer]):
         self.txn: TxnId = call.txn
         self.sender = incarnation_of(self.txn)
         self.key: bytes = call.key
-        self.change: Any = call.change
+        self.call = call
+        self.began_us: int | None = call.began_us
+        """None: it is declined where it would have to wait for another transaction."""
         self.writes: list[KeyValue] = []
         self.locks: list[tuple[bytes, LockStrength, int]] = []
         self.result = b""
         self.blocker: TxnId | None = None
         """The transaction or batch that was in its way."""
+        self.obstacle: Obstacle | None = None
+        """What it would have to wait for, if the blocker is in the way of its own row."""
+        self.wait: LoneWait | None = None
         self.dependent = False
         """Whether it has read what its batch has yet to commit."""
         self._leader = leader
@@ -68,13 +76,14 @@ class Draft(Later[ChangeAnswer]):
 
     def lock(self, key: bytes, strength: LockStrength) -> bytes | None:
         """As `read`, and the key stays locked until the commit."""
-        batch = self._leader.lone.gathering
-        for holder, held in self._leader.locks.holders(key):
-            if CONFLICTS[held][strength] and (batch is None or holder != batch.txn):
-                self.blocker = holder
-                raise DeclinedError
-        if self._leader.meets_spans(self.txn, key, strength):
-            raise DeclinedError
+        leader, batch = self._leader, self._leader.lone.gathering
+        # Spans come first, because they no longer stop whoever has got the row from its queue.
+        spans = spans_in_way(leader, self.txn, key, strength) if leader.spans else None
+        if spans is not None:
+            raise self._blocked(key, spans.txn, (spans.key, LockStrength.KEY_SHARE))
+        for holder, held in leader.locks.holders(key):
+            if CONFLICTS[held][strength] and holder != self.txn and (batch is None or holder != batch.txn):
+                raise self._blocked(key, holder, (key, strength))
         version, value = self._newest(key)
         self.locks.append((key, strength, version))
         return value
@@ -87,9 +96,19 @@ class Draft(Later[ChangeAnswer]):
         newest = leader.try_newest(key, counted=False) if leader.lone.spans(key) else None
         if newest is None:
             commit = leader.pending.by_key.get(key)
-            self.blocker = None if commit is None else commit.txn
-            raise DeclinedError
+            raise DeclinedError if commit is None else self._blocked(key, commit.txn, commit)
         return newest
+
+    def _blocked(self, key: bytes, blocker: TxnId, obstacle: Obstacle) -> DeclinedError:
+        self.blocker = blocker
+        self.obstacle = obstacle if key == self.key else None
+        return DeclinedError()
+
+    def stop_waiting(self) -> None:
+        """Decline the change if it waits for another transaction, now or later."""
+        self.began_us = None
+        if self.wait is not None:
+            self.wait.decline()
 
 
 Compute: TypeAlias = Callable[[Any, Draft], bytes | ChangeDeclined]
@@ -114,6 +133,9 @@ class Batch(Writer):
 
     def add(self, draft: Draft) -> None:
         """Take the locks and writes of a change that was just computed."""
+        wait = draft.wait
+        if wait is not None:
+            wait.pass_row_to(self.txn)
         for key, strength, version in draft.locks:
             taken = self.leader.locks.acquire(key, self.txn, strength)
             assert taken, "nobody has run since the draft found the key free"
@@ -121,6 +143,8 @@ class Batch(Writer):
         for key, value in draft.writes:
             self.values[key] = value
         self._drafts.append(draft)
+        if wait is not None:  # last, or a waiter behind it could get a lock that conflicts with those above
+            wait.close()
 
     def prewrite(self) -> int:
         """Set the pending commit before the timestamps are allocated (rule R1)."""
@@ -188,8 +212,7 @@ class Batch(Writer):
         for key in self.locks:
             leader.locks.release(key, self.txn)
         for draft in self.waiting:  # first, because an answered client may send its next change at once
-            draft.writes, draft.locks, draft.blocker, draft.dependent = [], [], None, False
-            lone.compute(draft)
+            lone.compute_again(draft)
         for draft in self._drafts:
             lone.conclude(draft, leader.receipts.answers.get(draft.txn, DECLINED))
         leader.changed.send()
@@ -212,17 +235,17 @@ class LoneChanges:
         return self._start <= key < self._end
 
     def compute(self, draft: Draft) -> None:
-        """Compute a change. It then joins the gathering batch, waits for an earlier one, or has its answer."""
+        """Compute a change. It then joins the gathering batch, waits, or has its answer."""
         leader = self._leader
         if leader.over:
             return
         try:
-            result = tried(leader.leaders.compute, draft.change, draft)
+            result = tried(leader.leaders.compute, draft.call.change, draft)
         except Exception as error:  # noqa: BLE001
             failures.note(error)
             result = DECLINED
-        if draft.blocker is not None and draft.blocker in self.batches:
-            self.batches[draft.blocker].waiting.append(draft)
+        if draft.blocker is not None:
+            self._wait(draft, draft.blocker)
         elif not isinstance(result, bytes):
             self.conclude(draft, result)
         elif not draft.writes:  # this answer is a read, which must not rest on what may never be committed
@@ -230,6 +253,25 @@ class LoneChanges:
         else:
             draft.result = result
             self._gather(draft)
+
+    def compute_again(self, draft: Draft) -> None:
+        """Compute a change that has waited, from the rows as they are now."""
+        draft.writes, draft.locks, draft.blocker, draft.dependent = [], [], None, False
+        self.compute(draft)
+
+    def _wait(self, draft: Draft, blocker: TxnId) -> None:
+        """Let a change wait for what is in its way, or decline it."""
+        wait, obstacle, began_us = draft.wait, draft.obstacle, draft.began_us
+        if wait is not None and wait.is_waiting:
+            return
+        if blocker in self.batches:
+            self.batches[blocker].waiting.append(draft)
+        elif obstacle is None or began_us is None or not has_row(self._leader, draft.key):
+            self.conclude(draft, DECLINED)
+        else:
+            if wait is None:
+                wait = draft.wait = LoneWait(self._leader, draft)
+            wait.begin(obstacle, began_us)
 
     def _gather(self, draft: Draft) -> None:
         size, batch = size_of(draft.writes) + len(draft.result), self.gathering
@@ -246,11 +288,21 @@ class LoneChanges:
         else:
             self._leader.leaders.host.turns.want()  # the pace of turns follows the number of changes
 
-    def conclude(self, draft: Draft, answer: ChangeAnswer) -> None:
-        """Answer a change for good, also one that has written nothing."""
+    def conclude(self, draft: Draft, answer: ChangeAnswer, refusal: DatabaseError | None = None) -> None:
+        """Answer a change for good, also one that has written nothing. Only the first copy gets the `refusal`."""
         self.running.pop(draft.txn, None)
         self._leader.receipts.answers[draft.txn] = answer
-        draft.settle(answer)
+        if draft.wait is not None:
+            draft.wait.close()
+            self._leader.locks.release(draft.key, draft.txn)
+            self._leader.changed.send()
+        draft.settle(answer if refusal is None else refusal)
+
+    def stop_dead_waiters(self) -> None:
+        """Take the changes of dead processes out of the queues. They would make their batches fail (rule R8)."""
+        for draft in self.running.values():
+            if draft.sender not in self._leader.oracle.members:
+                draft.stop_waiting()
 
     def end(self) -> None:
         """The tenure is over, so the senders ask the next leader for their receipts."""
@@ -273,6 +325,8 @@ def change_row(leader: Leader, call: ChangeRow) -> Handled[ChangeAnswer]:
 
 async def find_receipt(leader: Leader, call: ChangeRow | FindReceipt) -> ChangeAnswer:
     """The answer of a lone change, once it has ended. One that has not arrived is declined from now on."""
+    if isinstance(call, FindReceipt) and call.txn in leader.lone.running:
+        leader.lone.running[call.txn].stop_waiting()
     while call.txn in leader.lone.running:
         await leader.changed.wait()
     leader.check()

@@ -463,10 +463,14 @@ class ChangeRow(TxnCall["ChangeAnswer"], frozen=True, tag=60):
     """What the leader's `compute` takes."""
     confirmed: Sequence[TxnId]
     """Earlier changes whose answers the sender has got."""
+    began_us: int | None = None
+    """When its transaction began. None: the change must not wait for a lock. Senders of release 0.4 leave it out."""
+    timeout_ms: int = 0
+    """Its `lock_timeout`. After the refusals 55P03 and 40P01, the change counts as declined."""
 
 
 class FindReceipt(TxnCall["ChangeAnswer"], frozen=True, tag=61):
-    """Asks the present leader of its key for the lost answer of a `ChangeRow`."""
+    """Asks the present leader of its key for the outcome of a `ChangeRow`. The change waits for no lock any more."""
 
 
 class ChangeMade(Answer, frozen=True, tag=160):

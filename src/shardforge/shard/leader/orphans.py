@@ -78,6 +78,7 @@ class Orphans:
             kind = "reclaim" if incarnation in urgent else "question"
             self._begin(kind, incarnation, partial(self._ask, incarnation, txns, urgent=incarnation in urgent))
         self._settle_intents()
+        leader.lone.stop_dead_waiters()
         if leader.receipts:
             self._begin("receipts", 0, self._sweep_receipts)
         if leader.has_strays:

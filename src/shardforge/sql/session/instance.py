@@ -122,19 +122,18 @@ class Instance:
         return Sizes(self.store, self.catalog, snapshot)
 
     def transaction_of(self, process_id: int) -> TxnId | None:
-        """The open transaction of a session."""
+        """The open transaction of a session, or its lone change that has no answer yet."""
         session = self.sessions.get(process_id)
-        transaction = None if session is None else session.open_transaction
-        return None if transaction is None else transaction.id
+        if session is None:
+            return None
+        if session.open_transaction is not None:
+            return session.open_transaction.id
+        txn = session.lock_owner.transaction
+        return txn if txn in self.store.coordinator.lone else None
 
     def transaction_owners(self) -> dict[int, int]:
         """The session of each open transaction."""
-        found: dict[int, int] = {}
-        for session in self.sessions.values():
-            transaction = session.open_transaction
-            if transaction is not None:
-                found[transaction.id] = session.process_id
-        return found
+        return {txn: pid for pid in self.sessions if (txn := self.transaction_of(pid)) is not None}
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Do something that no session waits for."""

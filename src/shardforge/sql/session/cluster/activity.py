@@ -52,9 +52,9 @@ class Counters(NamedTuple):
     rolled_back: dict[str, int]
 
 
-def _activity(session: Process, characters_max: int | None) -> Activity:
+def _activity(session: Process, txn: int | None, characters_max: int | None) -> Activity:
     began = number = None
-    if session.in_block or session.open_transaction is not None:
+    if session.in_block or session.open_transaction is not None or txn is not None:
         began = session.transaction_us - UNIX_EPOCH_TO_2000_US
         number = session.number if session.numbered_us == began else transaction_number(began, session.process_id)
     return Activity(
@@ -77,9 +77,10 @@ def _activity(session: Process, characters_max: int | None) -> Activity:
 
 async def _doing(instance: Instance, asker: int) -> Doing:
     limit = None if asker in instance.sessions else QUERY_CHARACTERS_MAX
-    sessions = list(instance.node_sessions().items())
+    sessions = each(list(instance.node_sessions().items()))
+    transactions = ((one, instance.transaction_of(pid)) for pid, one in sessions)
     return Doing(
-        [(_activity(one, limit), instance.transaction_of(pid)) for pid, one in each(sessions)],
+        [(_activity(one, txn, limit), txn) for one, txn in transactions],
         {wait.txn: wait.kind for wait in instance.advisory.waits.numbered.values()},
     )
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import DeclinedError, begun, tried
 from shardforge.shard.leader.local import Draft
-from shardforge.shard.leader.messages import ChangeDeclined, ChangeMade
+from shardforge.shard.leader.messages import DECLINED, ChangeDeclined, ChangeMade
 from shardforge.shard.weights import size_of
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey, InsertOne, NewRow, OneRow, add_row
 from shardforge.sql.execute.fastpath.parameters import Parameters
@@ -45,7 +45,7 @@ def change_in(draft: Draft, change: ChangeByKey, route: Route, ctx: Parameters) 
 
 
 class RoutedChange(Parked):
-    """Such a statement. Like a COMMIT, it cannot be taken back once it is sent."""
+    """Such a statement. Once it is sent, it can be taken back only while it waits for a lock."""
 
     def __init__(self, session: Session, prepared: Prepared, change: OneRow, params: Sequence[Any]) -> None:
         """Raises: 42501."""
@@ -124,21 +124,35 @@ class RoutedChange(Parked):
 
     def send(self) -> None:
         """Hand the change to its leader."""
-        assert self._call is not None, "it has found its leader"
-        self._call.send(self if self._request is None else self._request)
+        session, call = self._session, self._call
+        assert call is not None, "it has found its leader"
+        began_us: int | None = None
+        # A function may have begun a transaction. The search for deadlocks would then not lead to this change.
+        if session.open_transaction is None:
+            session.lock_owner.transaction = call.txn
+            if self._new is None:  # an INSERT whose key is in use mostly ends in an error
+                began_us = session.transaction_us
+        call.send(self if self._request is None else self._request, began_us, session.settings.lock_timeout_ms)
 
     def compute(self, draft: Draft) -> bytes:
         """Fill the draft of a leader in this process. It may have waited, and the session may have gone on."""
         if self._is_given_up:
             raise DeclinedError
         if isinstance(self._change, ChangeByKey):
-            return change_in(draft, self._change, self._route, self._ctx)
+            try:
+                return change_in(draft, self._change, self._route, self._ctx)
+            except DeclinedError:
+                if self._session.open_transaction is not None:  # it must not wait, as in `send`
+                    draft.blocker = None
+                raise
         assert self._new is not None, "the row was made for its key"
         add_row(draft, self._new.vacant, self._new.writes)
         return b""
 
     def _answered(self, answer: ChangeMade | ChangeDeclined | DatabaseError) -> None:
         if isinstance(answer, DatabaseError):
+            if answer.sqlstate != "40003":
+                self._answer = DECLINED
             self.give_up()
             self.wake(answer)
         else:
@@ -174,6 +188,10 @@ class RoutedChange(Parked):
         assert standing is not None, "it has found its leader"
         try:
             await self._decision(call)
+        except BaseException:
+            if self._answer is not None and session.open_transaction is None:  # no rollback will count it
+                session.instance.telemetry.rolled_back(session.database)
+            raise
         finally:
             if call.undecided:
                 commit.keep_tables(session, call)
@@ -195,6 +213,7 @@ class RoutedChange(Parked):
             cancelled = error
         if cancelled is None:
             return
+        call.withdraw()
         await commit.await_decision(self._session.instance, call)
         if self._answer is None:
             raise unknown_outcome()

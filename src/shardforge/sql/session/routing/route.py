@@ -27,7 +27,7 @@ RETURNING_BYTES_MAX: Final = 1 << 13
 """A receipt stores the row, and the server sends it without a pause."""
 RESULT_BYTES_MAX: Final = 1 << 16
 FREE_DECLINES: Final = 2
-"""So many declines in a row have no consequence: the leader has had to plan, or a row was busy."""
+"""So many declines in a row have no consequence: the leader has had to plan, or a key was busy."""
 DECLINES_MAX: Final = 12
 """From then on, about one statement in a thousand tries."""
 _ALWAYS_SENT: Final = frozenset(

@@ -1,0 +1,136 @@
+"""A lone change waits at its leader for a row that another transaction holds, or is committing.
+
+The change stands in the row's queue under its own id, as any transaction does. So the order of waiters, `pg_locks` and
+the search for deadlocks need no rule for it. When it gets the row, the lone changes right behind it join its batch.
+
+Invariant: a change that waits has had no effect, so it can still be declined. It holds no lock but that of its own row,
+which a transaction would hold at that point too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import TxnId
+from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.leader.messages import DECLINED, ChangeDeclined
+from shardforge.shard.leader.pending import PendingCommit
+from shardforge.shard.leader.span_locks import SpansChangedError
+from shardforge.shard.leader.waits import lock_timeout
+from shardforge.shard.reader import LargeRowError
+from shardforge.storage.damage import DamageError
+
+if TYPE_CHECKING:
+    from shardforge.shard.leader.leader import Leader
+    from shardforge.shard.leader.lone_changes import Draft
+
+COMMIT_SECONDS: Final = 1.0
+"""A change waits this long for a pending commit. The ordinary way then finds out why that is not decided."""
+
+Obstacle: TypeAlias = tuple[bytes, LockStrength] | PendingCommit
+"""The lock that a change has to get, or the commit that has to end, before the change is computed again."""
+Ending: TypeAlias = ChangeDeclined | DatabaseError | None
+"""How a wait ends: with the change's answer, or with None if the change is computed again."""
+
+
+def has_row(leader: Leader, key: bytes) -> bool:
+    """Whether a key has a committed row. UPDATE and DELETE do not wait for a row that is being inserted."""
+    try:
+        return (leader.try_newest(key, counted=False) or leader.newest(key))[1] is not None
+    except (DamageError, LargeRowError):  # the change could not be computed in any case
+        return False
+
+
+class LoneWait:
+    """The waits of one lone change, from its first obstacle until it joins a batch or has its answer."""
+
+    def __init__(self, leader: Leader, draft: Draft) -> None:
+        self.is_waiting = False
+        self._leader = leader
+        self._draft = draft
+        self._number = 0
+        """The number of the present wait. The callbacks of an earlier one may still come."""
+        self._deadline = 0.0
+        """When `lock_timeout` runs out. It counts from the first wait for a lock."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._leave_queue: Callable[[], None] | None = None
+        self._key: bytes = draft.key
+        """The key of the last lock that it has asked for: its row, or the key that stands for spans."""
+
+    def begin(self, obstacle: Obstacle, began_us: int) -> None:
+        """Wait for an obstacle that is in the change's way at this moment."""
+        leader, txn, loop = self._leader, self._draft.txn, asyncio.get_running_loop()
+        self.is_waiting = True
+        self._number += 1
+        end = partial(self._end, self._number)
+        if isinstance(obstacle, PendingCommit):
+            self._timer = loop.call_later(COMMIT_SECONDS, end, DECLINED)
+            obstacle.when_settled(partial(end, None))
+            return
+        timeout_ms: int = self._draft.call.timeout_ms
+        if timeout_ms:
+            self._deadline = self._deadline or loop.time() + timeout_ms / 1000
+            self._timer = loop.call_later(max(0.0, self._deadline - loop.time()), end, lock_timeout())
+        self._key, strength = obstacle
+        self._leave_queue = leader.leaders.waits.enqueue(leader.locks, self._key, txn, strength, txn, began_us, end)
+
+    def decline(self) -> None:
+        """End the present wait, if there is one, and decline the change."""
+        self._end(self._number, DECLINED)
+
+    def _end(self, number: int, ending: Ending) -> None:
+        """The change goes on in the loop's next iteration, because the caller is amid a commit or a release."""
+        if self.is_waiting and number == self._number:
+            self._stop()
+            asyncio.get_running_loop().call_soon(self._go_on, ending)
+
+    def _stop(self) -> None:
+        timer, leave_queue = self._timer, self._leave_queue
+        self.is_waiting, self._timer, self._leave_queue = False, None, None
+        if timer is not None:
+            timer.cancel()
+        if leave_queue is not None:
+            leave_queue()
+
+    def _go_on(self, ending: Ending) -> None:
+        leader, draft = self._leader, self._draft
+        if leader.over:
+            return
+        if self._key != draft.key:
+            leader.locks.release(self._key, draft.txn)
+        if isinstance(ending, ChangeDeclined):
+            leader.lone.conclude(draft, ending)
+        elif ending is None or isinstance(ending, SpansChangedError):
+            leader.lone.compute_again(draft)
+            self._gather_followers()
+        else:
+            leader.lone.conclude(draft, DECLINED, ending)
+
+    def _gather_followers(self) -> None:
+        """If the gathering batch has the row, let the lone changes at the head of the row's queue join it."""
+        leader, lone, key = self._leader, self._leader.lone, self._draft.key
+        while lone.gathering is not None and key in lone.gathering.locks:
+            first = leader.locks.first_waiter(key)
+            follower = None if first is None else lone.running.get(first)
+            if follower is None:
+                return
+            lone.compute_again(follower)
+            if follower.wait is not None:  # it needs a stronger lock than the batch can get, and keeps its place
+                return
+
+    def pass_row_to(self, batch: TxnId) -> None:
+        """Let a batch hold the change's row, without a moment in which the next waiter could get it."""
+        locks, key, txn = self._leader.locks, self._draft.key, self._draft.txn
+        held = locks.holds(key, txn)
+        if held is not None and batch != txn:
+            locks.impose(key, batch, held)
+            locks.release(key, txn)
+
+    def close(self) -> None:
+        """The change waits no more."""
+        self._stop()
+        self._draft.wait = None
