@@ -158,15 +158,16 @@ async def a_copy_finds_the_row_that_was_missing(s: Stage) -> None:
 async def a_copy_finds_the_row_free_that_was_held(s: Stage) -> None:
     await warm_up(s.client, s.a)
     await s.other.run("BEGIN", f"{read(s.a)} FOR UPDATE")
+    await s.client.run("SET lock_timeout = 50")
     first = s.hold(ChangeRow)
     change = await begin(s, first, s.a)
     first.time_out()
-    await until(lambda: s.cluster[2].services.leaders.led[1].locks.waiting)
+    await asyncio.wait([change])
+    assert change.exception().sqlstate == "55P03"
     await s.other.run("COMMIT")
-    await change
     first.release()
     await moment()
-    await s.expect(1, s.a)
+    await s.expect(0, s.a)
 
 
 async def a_call_arrives_after_its_sender_has_given_up(s: Stage) -> None:

@@ -13,7 +13,7 @@ from shardforge.shard.leader import lone_changes, lone_waits
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.lone_changes import Draft, LoneChanges
 from shardforge.shard.leader.lone_waits import LoneWait
-from shardforge.shard.leader.messages import ChangeRow, FindReceipt
+from shardforge.shard.leader.messages import ChangeRow, FindReceipt, OnePhaseCommit
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.routing.changes import RoutedChange
 from shardforge.txn.deadlock import DeadlockSearch
@@ -231,6 +231,20 @@ async def a_waiter_checks_its_condition_again(s: Stage) -> None:
     await expect_nothing_left(s)
 
 
+async def other_tables_are_made_while_changes_wait(s: Stage) -> None:
+    clients = [await taught(s, node) for node in 3 * NODES]
+    await s.other.run("BEGIN", f"{read(s.a)} FOR UPDATE")
+    outcomes = [await queued(s, client, add(s.a)) for client in clients]
+    await s.client.run("CREATE TABLE unrelated ()")
+    await moment()
+    commits, before = s.hold(OnePhaseCommit), leader_of(s).replica.applied
+    await s.other.run("COMMIT")
+    assert [await ended(outcome) for outcome in outcomes] == ["ok"] * len(clients)
+    assert not commits.parcels
+    assert leader_of(s).replica.applied - before < len(clients)
+    await s.expect(len(clients), s.a)
+
+
 async def nobody_waits_where_a_transaction_would_not(s: Stage) -> None:
     client = await taught(s, CLIENT)
     await s.other.run(f"DELETE FROM t WHERE id = {s.a2}", "BEGIN", add(s.a), f"INSERT INTO t VALUES ({s.a2})")
@@ -408,6 +422,7 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (nobody_waits_where_a_transaction_would_not, RoutedChange.send, "self._new is None", "True"),
     (a_commit_that_stays_undecided_declines_its_waiter, LoneWait.begin, "end, DECLINED", "end, None"),
     (a_commit_that_stays_undecided_declines_its_waiter, Draft._newest, "commit.txn, commit)", "commit.txn, None)"),
+    (other_tables_are_made_while_changes_wait, RoutedChange.finish, "not self._is_second_try", "False"),
     (a_waiter_dies, LoneChanges.stop_dead_waiters, "draft.stop_waiting()", "pass"),
     (the_lock_timeout_runs_out, LoneWait.begin, "if timeout_ms:", "if False:"),
     (the_statement_timeout_runs_out, lone_changes.find_receipt, "isinstance(call, FindReceipt)", "False"),

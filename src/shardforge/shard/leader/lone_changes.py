@@ -65,7 +65,7 @@ class Draft(Later[ChangeAnswer]):
         """The transaction or batch that was in its way."""
         self.obstacle: Obstacle | None = None
         """What it would have to wait for, if the blocker is in the way of its own row."""
-        self.wait: LoneWait | None = None
+        self.lone_wait: LoneWait | None = None
         self.dependent = False
         """Whether it has read what its batch has yet to commit."""
         self._leader = leader
@@ -107,8 +107,8 @@ class Draft(Later[ChangeAnswer]):
     def stop_waiting(self) -> None:
         """Decline the change if it waits for another transaction, now or later."""
         self.began_us = None
-        if self.wait is not None:
-            self.wait.decline()
+        if self.lone_wait is not None:
+            self.lone_wait.decline()
 
 
 Compute: TypeAlias = Callable[[Any, Draft], bytes | ChangeDeclined]
@@ -133,7 +133,7 @@ class Batch(Writer):
 
     def add(self, draft: Draft) -> None:
         """Take the locks and writes of a change that was just computed."""
-        wait = draft.wait
+        wait = draft.lone_wait
         if wait is not None:
             wait.pass_row_to(self.txn)
         for key, strength, version in draft.locks:
@@ -261,7 +261,7 @@ class LoneChanges:
 
     def _wait(self, draft: Draft, blocker: TxnId) -> None:
         """Let a change wait for what is in its way, or decline it."""
-        wait, obstacle, began_us = draft.wait, draft.obstacle, draft.began_us
+        wait, obstacle, began_us = draft.lone_wait, draft.obstacle, draft.began_us
         if wait is not None and wait.is_waiting:
             return
         if blocker in self.batches:
@@ -270,7 +270,7 @@ class LoneChanges:
             self.conclude(draft, DECLINED)
         else:
             if wait is None:
-                wait = draft.wait = LoneWait(self._leader, draft)
+                wait = draft.lone_wait = LoneWait(self._leader, draft)
             wait.begin(obstacle, began_us)
 
     def _gather(self, draft: Draft) -> None:
@@ -292,8 +292,8 @@ class LoneChanges:
         """Answer a change for good, also one that has written nothing. Only the first copy gets the `refusal`."""
         self.running.pop(draft.txn, None)
         self._leader.receipts.answers[draft.txn] = answer
-        if draft.wait is not None:
-            draft.wait.close()
+        if draft.lone_wait is not None:
+            draft.lone_wait.close()
             self._leader.locks.release(draft.key, draft.txn)
             self._leader.changed.send()
         draft.settle(answer if refusal is None else refusal)

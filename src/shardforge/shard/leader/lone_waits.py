@@ -119,7 +119,7 @@ class LoneWait:
             if follower is None:
                 return
             lone.compute_again(follower)
-            if follower.wait is not None:  # it needs a stronger lock than the batch can get, and keeps its place
+            if follower.lone_wait is not None:  # it needs a stronger lock than the batch can get, and keeps its place
                 return
 
     def pass_row_to(self, batch: TxnId) -> None:
@@ -133,4 +133,4 @@ class LoneWait:
     def close(self) -> None:
         """The change waits no more."""
         self._stop()
-        self._draft.wait = None
+        self._draft.lone_wait = None

@@ -67,6 +67,7 @@ class RoutedChange(Parked):
         self._call: LoneChange | None = None
         self._answer: ChangeMade | ChangeDeclined | None = None
         self._is_given_up = False
+        self._is_second_try = False
 
     # ---- before the call -------------------------------------------------------------------------
 
@@ -182,7 +183,7 @@ class RoutedChange(Parked):
         return changed_one(self._prepared.kind, self._prepared.columns, rows)
 
     async def finish(self) -> Outcome | None:
-        """Wait for the outcome. A change that was declined runs in a transaction, with the table locks that it has."""
+        """Wait for the outcome. A change that was declined runs again, with the table locks that it has."""
         session, call, standing = self._session, self._call, self._standing
         assert call is not None, "it was sent"
         assert standing is not None, "it has found its leader"
@@ -197,11 +198,16 @@ class RoutedChange(Parked):
                 commit.keep_tables(session, call)
         if not isinstance(self._answer, ChangeDeclined):
             return self.try_finish()
-        standing.declined(self._answer.reason)
+        # Any DDL declines all changes that wait for a row. As transactions they would make the next ones wait longer.
+        is_routed_again = session.instance.catalog.position != self.position and not self._is_second_try
+        if not is_routed_again:
+            standing.declined(self._answer.reason)
         try:
-            again = tried(session.try_run, self._prepared, self._params)
+            again = tried(session.try_run_last if is_routed_again else session.try_run, self._prepared, self._params)
         except DeclinedError:
             return None
+        if isinstance(again, RoutedChange):
+            again._is_second_try = True
         return await again.wait() if isinstance(again, Parked) else again
 
     async def _decision(self, call: LoneChange) -> None:
