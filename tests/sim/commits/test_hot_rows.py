@@ -341,6 +341,21 @@ async def the_statement_timeout_runs_out(s: Stage) -> None:
     await a_wait_is_ended(s, "statement_timeout", "57014")
 
 
+async def waiting_sessions_end(s: Stage) -> None:
+    ended_by_other, leaving = [await taught(s, node) for node in NODES]
+    process = await ended_by_other.value("SELECT pg_backend_pid()")
+    await s.other.run("BEGIN", add(s.a))
+    outcomes = [await queued(s, client, add(s.a)) for client in (ended_by_other, leaving)]
+    await s.other.run(f"SELECT pg_terminate_backend({process})")
+    assert await ended(outcomes[0]) == "08006"
+    leaving.close()
+    await asyncio.gather(outcomes[1], return_exceptions=True)
+    await moment()
+    await s.other.run("LOCK t NOWAIT", "COMMIT")
+    await expect_nothing_left(s)
+    await s.expect(1, s.a)
+
+
 async def a_cancel_overtakes_its_change(s: Stage) -> None:
     client = await taught(s, CLIENT)
     process, held = await client.value("SELECT pg_backend_pid()"), s.hold(ChangeRow, count=None)
@@ -408,6 +423,7 @@ SCENES: list[Scene] = [
     a_waiter_is_committed_once_though_its_answer_is_lost,
     a_copy_of_a_call_keeps_its_place,
     a_holder_dies,
+    waiting_sessions_end,
     a_cancel_overtakes_its_change,
     a_cancel_comes_after_the_row,
     the_holder_wants_an_advisory_lock_of_the_waiting_session,

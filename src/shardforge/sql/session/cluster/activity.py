@@ -77,12 +77,11 @@ def _activity(session: Process, txn: int | None, characters_max: int | None) -> 
 
 async def _doing(instance: Instance, asker: int) -> Doing:
     limit = None if asker in instance.sessions else QUERY_CHARACTERS_MAX
-    sessions = each(list(instance.node_sessions().items()))
-    transactions = ((one, instance.transaction_of(pid)) for pid, one in sessions)
-    return Doing(
-        [(_activity(one, txn, limit), txn) for one, txn in transactions],
-        {wait.txn: wait.kind for wait in instance.advisory.waits.numbered.values()},
-    )
+    sessions: list[tuple[Activity, int | None]] = []
+    for pid, one in each(list(instance.node_sessions().items())):
+        txn = instance.transaction_of(pid)
+        sessions.append((_activity(one, txn, limit), txn))
+    return Doing(sessions, {wait.txn: wait.kind for wait in instance.advisory.waits.numbered.values()})
 
 
 async def _progressing(instance: Instance, _: None) -> Progressing:
