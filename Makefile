@@ -182,9 +182,10 @@ cut-soak: $(READY)  ## simulated clusters that must make progress while single l
 	$(BIN)/shardforge sim --cuts --runs 200 --minutes 0.5 --workload append --nodes 5
 	$(BIN)/shardforge sim --cuts --runs 100 --minutes 0.5 --workload register --nodes 6 --observers 1
 
-sick-soak: $(READY)  ## simulated clusters that must make progress while nodes are sick
-	$(BIN)/shardforge sim --sick --runs 100 --minutes 0.5 --workload bank --nodes 3
-	$(BIN)/shardforge sim --sick --runs 50 --minutes 0.5 --workload append --nodes 5
+sick-soak: $(READY) $(RUNS)/.ready  ## simulated and real clusters must make progress beside a sick node; about half an hour
+	$(RUNS)/bin/shardforge sim --sick --runs 100 --minutes 0.5 --workload bank --nodes 3
+	$(RUNS)/bin/shardforge sim --sick --runs 50 --minutes 0.5 --workload append --nodes 5
+	$(RUNS)/bin/python -m tests.e2e.harnesses.sickness
 
 clock-soak: $(READY) $(TESTED)/.ready  ## a thousand seeds with clocks that jump
 	CLOCK_SEEDS=1000 $(PYTEST) tests/sim/test_clocks.py -k clocks_jump_and
