@@ -109,9 +109,10 @@ def demo(
         typer.echo(f"\nor to all of them:\n\n    host={hosts} port={ports} user=shardforge dbname=shardforge")
         typer.echo(f"\nThe console is at {running[0].console}")
         typer.echo(f"Or look at it with: shardforge cluster status --host {running[-1].address}")
-        typer.echo("Ctrl-C stops it.")
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background job begins with SIGINT ignored
+            signal.signal(number, signal.default_int_handler)
         try:
+            typer.echo("Ctrl-C stops it.")
             signal.pause()
         except KeyboardInterrupt:
             typer.echo("stopping")
