@@ -124,9 +124,9 @@ class View:
         self.places = _Places(active)
         self._depth = self.places.depth
         self._wanted = frozenset(self.observers - sight.down)
-        most = min(META_VOTERS, len(self._firsts))
+        most = min(META_VOTERS, len(self._firsts)) if machines_ever(members) >= META_VOTERS else factor
         self._meta_is_wider = 1 < factor < most and self._bears_loss(most) >= self._bears_loss(factor)
-        """Whether four or five voters bear the loss of each place that `factor` voters would bear."""
+        """Whether five voters, or four of them, bear the loss of each place that `factor` voters would bear."""
         self._meta_voters = most if self._meta_is_wider and most == META_VOTERS else factor
         counts = {factor, self._meta_voters, self._copies, most if self._meta_is_wider else factor}
         self.best = {count: self.crowding(choose(self, (), self.ready, count, {})) for count in counts}
