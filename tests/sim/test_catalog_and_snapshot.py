@@ -116,13 +116,19 @@ async def ddl_commits_while_one_row_is_asked_for(cluster):
     assert (await row)[0] == [(0,)]
 
 
-async def a_change_of_one_row_waits_for_ddl(cluster):
+async def a_change_of_one_row_waits_for_ddl(cluster, *, in_block=False):
     two, three = await changer_and_user(cluster)
     await cluster.lead(1 if 1 in cluster.ids_in(1) else 2, 3)
     await two.run(*ADOPT)
+    if in_block:
+        await three.run("BEGIN")
     row = await begin(three.rows("UPDATE t SET n = n + 1 WHERE id = 1 RETURNING n"))
     await commit_unannounced(cluster, two)
     assert await row == [(1,)]
+
+
+async def a_change_in_a_block_waits_for_ddl(cluster):
+    await a_change_of_one_row_waits_for_ddl(cluster, in_block=True)
 
 
 async def a_row_is_locked_before_the_announcement(cluster):
@@ -299,7 +305,7 @@ MUTANTS = {
         (ParkedRead.try_finish, "not self._plan_stands() or ", ""),
     ),
     "a row that was waited for is changed by the old plan": (
-        a_change_of_one_row_waits_for_ddl,
+        a_change_in_a_block_waits_for_ddl,
         (ParkedChange.try_finish, " or not self._plan_stands()", ""),
     ),
     "foreign keys are checked beside ATTACH": (
@@ -346,7 +352,9 @@ MUTANTS = {
 }
 
 
-@pytest.mark.parametrize("scene", list(dict.fromkeys(scene for scene, _ in MUTANTS.values())))
+@pytest.mark.parametrize(
+    "scene", [a_change_of_one_row_waits_for_ddl, *dict.fromkeys(scene for scene, _ in MUTANTS.values())]
+)
 def test_the_scene_passes(scene):
     run_scene(scene)
 

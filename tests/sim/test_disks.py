@@ -5,6 +5,7 @@ SIM_SEEDS sets how many runs there are.
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 from collections.abc import Awaitable, Callable, Iterable
@@ -119,6 +120,21 @@ def test_a_build_that_replays_no_log_into_a_renewed_engine_is_noticed() -> None:
         assert_noticed(minutes=0.1, workload="bank", faults=("damage",), by="in all accounts")
 
 
+async def the_disks_of_both_followers_are_full(cluster: Cluster) -> None:
+    client = await cluster.session(1)
+    await client.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+    cluster.world.broken.update({2: errno.ENOSPC, 3: errno.ENOSPC})
+    insert = client.start("INSERT INTO t VALUES (2)")
+    await asyncio.sleep(0.3)
+    assert not insert.done(), "a commit is acknowledged on one disk"
+    cluster.world.broken.clear()
+    assert await insert == "ok"
+
+
+def test_a_commit_waits_until_a_majority_has_room_for_it() -> None:
+    run_scene(the_disks_of_both_followers_are_full)
+
+
 async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> Any:
     try:
         return await work()
@@ -129,5 +145,5 @@ async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> 
 @pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_takes_what_a_full_disk_refused_for_written_is_noticed() -> None:
-    with patch.object(Room, "found_for", _take_it_for_done):
-        assert_noticed(minutes=0.1, workload="counter", faults=("full-disk", "power"), by="replicas stay at")
+    with patch.object(Room, "found_for", _take_it_for_done), pytest.raises(AssertionError, match="on one disk"):
+        run_scene(the_disks_of_both_followers_are_full)

@@ -224,7 +224,7 @@ async def echoes_are_late(cluster: Cluster) -> None:
 MISTAKES = {
     a_follower_wakes_and_stands: (rules.wake_follower, "heard_us + raft.config.election_timeout_us", "0"),
     the_followers_are_gone_but_their_nodes_answer: (Sleep._on_echo, "if shard in link.members", "if False"),
-    echoes_are_late: (Sleep._on_echo, "echo.sent_at", "self._now_us()"),
+    echoes_are_late: (Sleep._on_echo, "= echo.sent_at,", "= self._now_us(),"),
     the_leader_is_lost: (Sleep.tick_followers, "silent_ticks += 1", "silent_ticks += 0"),
 }
 

@@ -251,9 +251,8 @@ class Raft:
 
     def respond_to_append(self, to: int, index: int, sent_at: int = 0) -> None:
         """Acknowledge the log up to `index`, once it is durable."""
-        self.respond(
-            Message(_APPEND_RESPONSE, to, self.id, self.term, index, sent_at=sent_at, longer_us=self.longer_us)
-        )
+        longer_us = self.longer_us
+        self.respond(Message(_APPEND_RESPONSE, to, self.id, self.term, index, sent_at=sent_at, longer_us=longer_us))
 
     def respond(self, answer: Message) -> None:
         """Answer an append, once the log is durable."""

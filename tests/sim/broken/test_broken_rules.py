@@ -157,7 +157,7 @@ async def a_backup_goes_to_a_copy_of_the_place_of_a_run(s: Stage) -> None:
 MUTANTS: dict[str, tuple[Any, ...]] = {
     "acknowledged before it is durable": (
         the_power_fails_while_only_the_leader_has_a_commit,
-        mutated(Raft.respond_to_append, "self.after_append", "self.messages"),
+        mutated(Raft.respond, "self.after_append.append", "self.messages.append"),
     ),
     "a lease without a quorum": (a_leader_is_replaced_unawares, patch.object(Lease, "held", lambda *_: True)),
     "a lost answer taken for a commit": (

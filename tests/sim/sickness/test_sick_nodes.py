@@ -53,7 +53,8 @@ async def spread(cluster: Cluster) -> None:
 def play_one(ailment: str, sick: int) -> None:
     async def scene(cluster: Cluster) -> None:
         await spread(cluster)
-        assert await judge_one(cluster.world, cluster.nodes, cluster[sick], ailment, 0.2) == []
+        wrong = await judge_one(cluster.world, cluster.nodes, cluster[sick], ailment, 0.2)
+        assert not wrong, "; ".join(wrong)
         assert sick_at(cluster, 3) == {sick: CAUSES[ailment]}
         events = [one["event"] for one in cluster[cluster.controller].controller.events]
         assert any(event.startswith(f"node {sick} is sick ({CAUSES[ailment]}): ") for event in events)
