@@ -193,15 +193,15 @@ def _keyed(values: Function, sort_keys: Sequence[str], types: Sequence[int]) -> 
 
 def _refusing(index: Index) -> Function:
     """A predicate that lets no entry be made or sought, because it might not be the one that the row has."""
+    return lambda row, ctx: _refuse(index)
 
-    def refuse(row: Row, ctx: Any) -> Any:
-        raise QueryError(
-            f'the expressions of index "{index.name}" were computed by another library ICU than this node uses',
-            "0A000",
-            hint="REINDEX the table.",
-        )
 
-    return refuse
+def _refuse(index: Index) -> Any:
+    raise QueryError(
+        f'the expressions of index "{index.name}" were computed by another library ICU than this node uses',
+        "0A000",
+        hint="REINDEX the table.",
+    )
 
 
 def _at(offset: int) -> Function:
