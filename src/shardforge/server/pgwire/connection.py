@@ -66,6 +66,8 @@ class Connection(asyncio.Protocol):
         self._queued_bytes = 0
         self._joining = False
         """Whether a thread puts a large message together."""
+        self._answering = False
+        """Whether it answers messages at once, outside its flow."""
         self._reading = True
         self.lost = False
         """Whether the client has gone."""
@@ -145,7 +147,11 @@ class Connection(asyncio.Protocol):
         """Answer what can be answered at once, and let the flow go on with the rest."""
         conversation = self.conversation
         if conversation is not None and self._malformed is None:
-            answered = conversation.try_answer(messages)
+            self._answering = True
+            try:
+                answered = conversation.try_answer(messages)
+            finally:
+                self._answering = False
             if answered == len(messages):
                 conversation.idle()
                 return
@@ -422,8 +428,8 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_running(self) -> bool:
-        """Whether the event loop runs its flow at this moment."""
-        return self._flow.is_running
+        """Whether the event loop runs its work at this moment."""
+        return self._answering or self._flow.is_running
 
     async def wait_closed(self) -> None:
         """Return when nothing runs for this connection any more."""
