@@ -39,7 +39,8 @@ def test_a_controller_whose_disk_hangs_hands_over_and_is_named(tmp_path: Path) -
             client.execute("CREATE TABLE t (id int PRIMARY KEY)")
             with disks.hung(cluster.nodes[sick]):
                 client.execute("INSERT INTO t VALUES (1)")
-                status = cluster.until(lambda status: status["serving_node"] not in (None, sick))
+                cluster.until(lambda status: status["serving_node"] not in (None, sick))
+                status = cluster.until(lambda status: any(node["sick"] for node in status["nodes"]))
                 assert {node["id"]: node["sick"] for node in status["nodes"] if node["sick"]} == {sick: "disk"}
                 assert f"node {sick} is sick (disk: its disk takes " in command_at(well, "cluster", "status").stdout
                 code, text = page(ports[sick], "/readyz")
