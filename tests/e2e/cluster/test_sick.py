@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import urllib.error
-import urllib.request
 from pathlib import Path
 
 import pytest
@@ -12,18 +10,10 @@ import pytest
 from bench.servers import free_port
 from tests.e2e.ailments import Disks
 from tests.e2e.clusters import ClusterProcesses
-from tests.e2e.commands import command_at
+from tests.e2e.commands import command_at, fetch
 from tests.e2e.partitions import Proxies
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-
-
-def page(port: int, path: str) -> tuple[int, str]:
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
 
 
 @pytest.mark.skipif(shutil.which("cc") is None, reason="it takes a C compiler")
@@ -42,10 +32,11 @@ def test_a_controller_whose_disk_hangs_hands_over_and_is_named(tmp_path: Path) -
                 cluster.until(lambda status: status["serving_node"] not in (None, sick))
                 status = cluster.until(lambda status: any(node["sick"] for node in status["nodes"]))
                 assert {node["id"]: node["sick"] for node in status["nodes"] if node["sick"]} == {sick: "disk"}
-                assert f"node {sick} is sick (disk: its disk takes " in command_at(well, "cluster", "status").stdout
-                code, text = page(ports[sick], "/readyz")
+                said = " ".join(command_at(well, "cluster", "status").stdout.split())
+                assert f"node {sick} is sick (disk: its disk takes " in said
+                code, text = fetch(ports[sick], "/readyz")
                 assert (code, text.startswith("not ready: this node is sick (disk): its disk")) == (503, True)
-                assert 'shardforge_sick{cause="disk"} 1.0' in page(ports[sick], "/metrics")[1]
+                assert 'shardforge_sick{cause="disk"} 1.0' in fetch(ports[sick], "/metrics")[1]
             cluster.until(lambda status: status["health"] == "healthy")
             assert client.execute("SELECT id FROM t").fetchall() == [(1,)]
         cluster.verify()
