@@ -142,7 +142,8 @@ async def test_a_closed_session_keeps_no_old_catalog():
         await run_script(session, "SELECT relname FROM pg_class WHERE oid = 't'::regclass")
         await session.close()
         shared = [session.instance, session.coordinator, session.instance.catalog, session.instance.catalog.locks]
-        assert not ways_to((CatalogSnapshot,), [session], shared)
+        loop = asyncio.get_running_loop()  # it leads to every task, and to pytest with what other tests have left
+        assert not ways_to((CatalogSnapshot,), [session], [*shared, loop])
 
 
 @pytest.mark.parametrize("module", [name for name in hatch_build.modules() if name.startswith(IN_PLANS)])
