@@ -282,11 +282,11 @@ MUTANTS = {
     "definitions are committed without a mark": (a_row_is_read_before_the_announcement, UNMARKED),
     "fast paths overlook the mark": (
         a_row_is_read_before_the_announcement,
-        (Session.try_run, " or self.instance.catalog.is_marked()", ""),
+        (Session.try_run, " or self.instance.catalog.has_pending_ddl()", ""),
     ),
     "names are missed under the mark": (
         a_new_table_is_named_before_the_announcement,
-        (shared_plans.prepare_sent, "if not session.instance.catalog.is_marked():", "if True:"),
+        (shared_plans.prepare_sent, "if not session.instance.catalog.has_pending_ddl():", "if True:"),
     ),
     "snapshots overlook the mark": (
         ddl_commits_while_a_snapshot_is_asked_for,
@@ -314,7 +314,7 @@ MUTANTS = {
     ),
     "row locks overlook the mark": (
         a_row_is_locked_before_the_announcement,
-        (ParkedChange._plan_stands, "not session.instance.catalog.is_marked() and ", ""),
+        (ParkedChange._plan_stands, "not session.instance.catalog.has_pending_ddl() and ", ""),
     ),
     "a statement begins again with its old plan": (
         changes_wait_for_a_row_that_moves,

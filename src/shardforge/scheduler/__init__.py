@@ -4,5 +4,6 @@ Code uses `yielding`: a statement runs `preemptible`, calls `yield_point()` in i
 by `wait_here`. `slices` has the scheduler itself, which servers, embedded nodes and the simulator all use. The other
 modules are containers that no single call walks, copies or frees for long.
 
-Invariant: work yields only where it shares nothing half changed. Work that is `tried` never yields: it is declined.
+Invariant: work yields only where it shares nothing half changed.
+Work under `run_or_decline` never yields: it is declined.
 """

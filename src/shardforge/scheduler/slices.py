@@ -45,7 +45,7 @@ _STOPPED: Final = object()
 
 
 class DeclinedError(Exception):
-    """Work that was only `tried` takes long, or has to wait. Such work changes nothing before its end."""
+    """Work under `run_or_decline` takes long, or has to wait. Such work changes nothing before its end."""
 
 
 def counted_clock(seed: int, looks: int) -> Callable[[], float]:
@@ -219,8 +219,8 @@ class Scheduler:
         if self._queue:
             asyncio.get_running_loop().call_soon(self._give_slice)
 
-    def tried(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
-        """See `yielding.tried`."""
+    def run_or_decline(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
+        """See `yielding.run_or_decline`."""
         before, running, ends = self._declines, self.running, self.ends
         self._declines, self.running = True, None
         self.ends = self.now() + SLICE_SECONDS
@@ -237,8 +237,8 @@ class Scheduler:
         if stack is not None and self.watch is not None:
             self.watch()
 
-    def begun(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
-        """See `yielding.begun`."""
+    def run_to_end(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
+        """See `yielding.run_to_end`."""
         before, self._declines = self._declines, False
         try:
             return function(*args)

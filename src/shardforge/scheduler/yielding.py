@@ -92,14 +92,14 @@ def due() -> bool:
     return _current().due()
 
 
-def tried(function: Callable[..., T], *args: Any) -> T:
+def run_or_decline(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, amid which nobody else runs. Raises: DeclinedError when it takes long or has to wait."""
-    return _current().tried(function, args)
+    return _current().run_or_decline(function, args)
 
 
-def begun(function: Callable[..., T], *args: Any) -> T:
+def run_to_end(function: Callable[..., T], *args: Any) -> T:
     """`function(*args)` amid what is tried, for work that cannot be declined any more once it has begun."""
-    return _current().begun(function, args)
+    return _current().run_to_end(function, args)
 
 
 def takes_long() -> None:

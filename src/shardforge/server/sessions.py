@@ -162,7 +162,7 @@ class Sessions:
     @property
     def serves(self) -> bool:
         """Whether this node serves, and not only stale reads."""
-        return self.instance is not None and self.instance.store.coordinator.serves()
+        return self.instance is not None and self.instance.store.coordinator.holds_lease()
 
     @property
     def instances(self) -> list[Instance]:
@@ -358,7 +358,7 @@ class Sessions:
 
 async def _until_open(catalog: CatalogStore, name: str) -> None:
     """Return at a moment in which nobody drops or renames the database. Who begins that later counts the session."""
-    if catalog.is_marked():
+    if catalog.has_pending_ddl():
         await catalog.catch_up()
     owner, locked = LockOwner(), 0
     try:

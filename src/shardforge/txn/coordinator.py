@@ -115,7 +115,7 @@ class Coordinator:
 
     def lone_shard(self, key: bytes) -> Shard | None:
         """The shard for a `LoneChange`. None: the ordinary way is better, as it can wait, explain, or answer early."""
-        if self.asynchronous or self.frozen or self.oracle.full or not self.serves():
+        if self.asynchronous or self.frozen or self.oracle.full or not self.holds_lease():
             return None
         shard = self.router.shard_of(key)
         led = shard.tenure > 0 if shard.local is None else shard.local.serves
@@ -183,7 +183,7 @@ class Coordinator:
 
     # ---- reads without a timestamp ---------------------------------------------------------------
 
-    def serves(self) -> bool:
+    def holds_lease(self) -> bool:
         """Whether nobody can have declared this process dead, so that it knows every definition in force."""
         return self._membership is not None and self._membership.held()
 
@@ -192,11 +192,11 @@ class Coordinator:
         if self.stale is not None:
             return self.stale.try_version(key, self.stale.closed)
         leader = self.router.shard_of(key).local
-        return leader.try_newest(key) if leader is not None and self.serves() else None
+        return leader.try_newest(key) if leader is not None and self.holds_lease() else None
 
     def newest_timestamp(self) -> Timestamp:
         """A timestamp above all versions and pending commits' floors in the shards led here, at this moment; or 0."""
-        return Timestamp(self.oracle.last + 1 if self.serves() else 0)
+        return Timestamp(self.oracle.last + 1 if self.holds_lease() else 0)
 
     async def newest(self, key: bytes) -> Entry:
         """The newest committed version: a strong read of one key, which needs no timestamp (rule R2)."""
@@ -206,7 +206,7 @@ class Coordinator:
         if found is not None:
             return found
         answer = await self.client.ask_at(key, ReadKeys((key,), INFINITY))
-        if not self.serves():
+        if not self.holds_lease():
             await self.membership.wait()
         newest: Entry = answer.versions[0]
         return newest

@@ -87,7 +87,7 @@ class LoneChange:
         if refusal is not None:
             self._tell(refusal)
         else:  # "no row" is a read without a timestamp, which counts only while this process cannot be dead
-            self._tell(answer if timestamp or coordinator.serves() else DECLINED)
+            self._tell(answer if timestamp or coordinator.holds_lease() else DECLINED)
 
     def _tell(self, outcome: ChangeAnswer | DatabaseError) -> None:
         reply, self._reply = self._reply, None

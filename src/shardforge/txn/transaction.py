@@ -61,7 +61,7 @@ _WAIT_POLICIES: Final = {
 class Definitions(Protocol):
     """The catalog of this process, which must not be older than what a statement reads (rule R9)."""
 
-    def is_marked(self) -> bool: ...
+    def has_pending_ddl(self) -> bool: ...
 
     async def catch_up(self) -> None: ...
 
@@ -196,7 +196,7 @@ class Transaction(Reader):
                 allocated = await coordinator.past(self.as_of, allocated)
             coordinator.snapshots.pin(allocated)
             self.snapshot, self.has_read = allocated, True
-            if self.definitions is not None and self.definitions.is_marked():
+            if self.definitions is not None and self.definitions.has_pending_ddl():
                 await self.definitions.catch_up()
         return self.snapshot
 
@@ -271,7 +271,7 @@ class Transaction(Reader):
         """Wait until the locks that were given back are free, and the catalog is as new as the rows (rule R9)."""
         if self.row_locks.returning is not None:
             await self.row_locks.settled()
-        if self.definitions is not None and self.definitions.is_marked():
+        if self.definitions is not None and self.definitions.has_pending_ddl():
             await self.definitions.catch_up()
 
     async def _lock_portion(

@@ -108,7 +108,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     # Only a switch amid a statement shows it: the join reads the newest rows, and so sees half a commit.
     "a short join amid which others run": (
         {"workload": "twins", "first_seed": 1, "nodes": 1, "by": "half a commit"},
-        patch.object(at_once, "tried", lambda function, *args: function(*args)),
+        patch.object(at_once, "run_or_decline", lambda function, *args: function(*args)),
     ),
     "the cluster key is required before all members hold it": (
         {"minutes": 0.01, "by": "cluster key"},

@@ -111,14 +111,24 @@ async def a_trigger_gets_a_new_body_with_the_locked_row(s: Stage) -> None:
 
 
 MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
-    (a_dead_process_reads_a_row_that_has_moved, ParkedRead.try_finish, "session.coordinator.serves()", "True"),
-    (a_dead_process_changes_a_row_of_a_new_child, ChangeByKey.change_locked, "context.coordinator.serves()", "True"),
-    (a_lease_ends_while_rows_are_on_their_way, RoutedQuery.try_finish, "session.coordinator.serves()", "True"),
-    (a_lease_ends_while_no_row_is_reported, LoneChange._decided, "coordinator.serves()", "True"),
-    (the_process_of_the_leader_has_no_lease, Guests._check_catalog, "catalog.coordinator.serves()", "True"),
+    (a_dead_process_reads_a_row_that_has_moved, ParkedRead.try_finish, "session.coordinator.holds_lease()", "True"),
+    (
+        a_dead_process_changes_a_row_of_a_new_child,
+        ChangeByKey.change_locked,
+        "context.coordinator.holds_lease()",
+        "True",
+    ),
+    (a_lease_ends_while_rows_are_on_their_way, RoutedQuery.try_finish, "session.coordinator.holds_lease()", "True"),
+    (a_lease_ends_while_no_row_is_reported, LoneChange._decided, "coordinator.holds_lease()", "True"),
+    (the_process_of_the_leader_has_no_lease, Guests._check_catalog, "catalog.coordinator.holds_lease()", "True"),
     (the_catalog_of_the_leader_lags, Guests._check_catalog, " or catalog.position < defined", ""),
-    (a_process_without_a_lease_inserts_a_row, Coordinator.lone_shard, "self.serves()", "True"),
-    (a_trigger_gets_a_new_body_with_the_locked_row, Transaction.settle_locks, "self.definitions.is_marked()", "False"),
+    (a_process_without_a_lease_inserts_a_row, Coordinator.lone_shard, "self.holds_lease()", "True"),
+    (
+        a_trigger_gets_a_new_body_with_the_locked_row,
+        Transaction.settle_locks,
+        "self.definitions.has_pending_ddl()",
+        "False",
+    ),
 ]
 
 

@@ -252,7 +252,12 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (the_statement_asks_for_its_time, _Guest.enter, "request.transaction_us", "0"),
     (the_leader_has_a_plan_with_the_literals_in_it, Guests._plan, " and signature.number == number", ""),
     (a_column_becomes_not_null, _Guest.suits, "self._dependencies.broken_by(catalog)", "False"),
-    (the_row_moves_to_a_child_of_which_the_leader_has_not_heard, Guests._check_catalog, "catalog.is_marked() or ", ""),
+    (
+        the_row_moves_to_a_child_of_which_the_leader_has_not_heard,
+        Guests._check_catalog,
+        "catalog.has_pending_ddl() or ",
+        "",
+    ),
     (a_key_becomes_free_as_the_right_to_insert_goes, Guests._check_catalog, "position < catalog.defined or ", ""),
     (the_session_goes_on_while_its_change_waits_at_its_own_node, RoutedChange.compute, "self._is_given_up", "False"),
     (

@@ -105,7 +105,7 @@ async def test_short_pieces_within_paced_work_do_not_begin_its_turn_anew(
 
     async def work() -> None:
         for _ in range(30):
-            await yielding.run_preemptible(piece) if inner == "paced" else yielding.tried(piece)
+            await yielding.run_preemptible(piece) if inner == "paced" else yielding.run_or_decline(piece)
             yielding.yield_point()
 
     working, seen = asyncio.ensure_future(yielding.preemptible(work())), [now]
@@ -118,7 +118,7 @@ async def test_short_pieces_within_paced_work_do_not_begin_its_turn_anew(
 async def test_what_paced_work_tries_is_declined_too() -> None:
     def work() -> int:
         with pytest.raises(yielding.DeclinedError):
-            yielding.tried(deep, 1)
+            yielding.run_or_decline(deep, 1)
         return deep(5)
 
     working = asyncio.ensure_future(yielding.run_preemptible(work))
@@ -346,22 +346,22 @@ async def test_errors_and_results_come_through() -> None:
 
 async def test_work_that_is_only_tried_is_declined() -> None:
     with pytest.raises(yielding.DeclinedError):
-        yielding.tried(deep, 1)
+        yielding.run_or_decline(deep, 1)
     with pytest.raises(yielding.DeclinedError):
-        yielding.tried(yielding.on_thread, int, "7")
+        yielding.run_or_decline(yielding.on_thread, int, "7")
     with pytest.raises(yielding.DeclinedError):
-        yielding.tried(yielding.takes_long)
+        yielding.run_or_decline(yielding.takes_long)
     yielding.takes_long()
     assert deep(1) == 1
 
 
 async def test_what_has_begun_amid_what_is_tried_is_not_declined() -> None:
-    def tried() -> int:
-        return yielding.begun(deep, 1) + yielding.begun(yielding.on_thread, int, "7")
+    def finished() -> int:
+        return yielding.run_to_end(deep, 1) + yielding.run_to_end(yielding.on_thread, int, "7")
 
-    assert yielding.tried(tried) == 8
+    assert yielding.run_or_decline(finished) == 8
     with pytest.raises(yielding.DeclinedError):
-        yielding.tried(lambda: tried() + deep(1))
+        yielding.run_or_decline(lambda: finished() + deep(1))
 
 
 async def test_others_run_while_a_thread_works() -> None:

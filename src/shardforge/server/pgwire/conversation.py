@@ -171,7 +171,7 @@ class Conversation:
 
         The next one may be `parked`. Else the flow goes on with it, as it has to wait, takes long, or has failed.
         """
-        return yielding.tried(self._answer_first, messages)
+        return yielding.run_or_decline(self._answer_first, messages)
 
     def _answer_first(self, messages: list[frontend.Message]) -> int:
         if not self._listening or self._skipping or self.ending or self.cancelled is not None:
@@ -191,7 +191,7 @@ class Conversation:
                     continue
                 if kind == TERMINATE or self.parked is not None:
                     return count
-                begun = yielding.begun(Begun, self._carry_out(kind, body))
+                begun = yielding.run_to_end(Begun, self._carry_out(kind, body))
                 if not begun.ended:
                     self._begun = begun
                     return count
@@ -238,7 +238,7 @@ class Conversation:
 
         The next one may be `parked`, for its commit or because it has to go on in the flow.
         """
-        return 0 if self.ending else yielding.tried(self._resume, messages)
+        return 0 if self.ending else yielding.run_or_decline(self._resume, messages)
 
     def _resume(self, messages: deque[frontend.Message]) -> int:
         (kind, body), parked, count = messages[0], self.parked, 0
@@ -336,7 +336,7 @@ class Conversation:
         sync_follows = _is_sync(self._connection.coming, 0)
         if not declined:
             try:
-                done = yielding.tried(self._try_message, kind, body, sync_follows)
+                done = yielding.run_or_decline(self._try_message, kind, body, sync_follows)
             except yielding.DeclinedError:
                 declined = True
         if declined:

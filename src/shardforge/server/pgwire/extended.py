@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import begun
+from shardforge.scheduler.yielding import run_to_end
 from shardforge.server.formats import REMEMBERED_MAX, Decoder, ParameterDecoder, decoded
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.output import Output
@@ -357,7 +357,7 @@ class Extended:
             return
         portal.ran = True
         try:
-            begun(self.output.add_rows, rows, self._shape(portal, prepared.columns))
+            run_to_end(self.output.add_rows, rows, self._shape(portal, prepared.columns))
         except Exception as error:
             portal.failure = error
             raise

@@ -239,7 +239,7 @@ class Output:
         """Queue DataRow messages; `described`: behind a RowDescription."""
         pieces = [shape.description] if described else []
         self._size += (len(shape.description) if described else 0) + shape.write(rows, pieces, kind)
-        self._pieces += pieces  # all or none: a large row may be declined (`yielding.tried`)
+        self._pieces += pieces  # all or none: a large row may be declined (`yielding.run_or_decline`)
 
     async def rows(
         self, rows: Sequence[Row], columns: Sequence[OutputColumn], formats: Sequence[int], kind: bytes = b"D"

@@ -27,7 +27,7 @@ from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, META_SHARD, ShardId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import due, free_tree_later, tried
+from shardforge.scheduler.yielding import due, free_tree_later, run_or_decline
 from shardforge.shard.command import Collect, KeyValue
 from shardforge.shard.descriptor import Span
 from shardforge.shard.oracle.client import Oracle
@@ -174,7 +174,7 @@ class GarbageCollector:
             limit = self.horizon(retained=False) if len(leader.garbage) > QUEUE_MAX else horizon
             if leader.garbage[0].since > limit:
                 continue
-            keys = tried(self._take, leader, leader.garbage, limit)
+            keys = run_or_decline(self._take, leader, leader.garbage, limit)
             if keys:
                 total += len(keys)
                 leader.defer(Collect(keys, limit, self._oracle.horizon.deletions_since), _ignore)

@@ -18,7 +18,7 @@ from shardforge.errors import DatabaseError, StorageError, declared_dead
 from shardforge.ids import Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.fast_paths import failures
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import DeclinedError, tried
+from shardforge.scheduler.yielding import DeclinedError, run_or_decline
 from shardforge.shard.command import CommitEach, KeyValue, Outcome
 from shardforge.shard.leader.allocation import Writer
 from shardforge.shard.leader.garbage import note_superseded
@@ -240,7 +240,7 @@ class LoneChanges:
         if leader.over:
             return
         try:
-            result = tried(leader.leaders.compute, draft.call.change, draft)
+            result = run_or_decline(leader.leaders.compute, draft.call.change, draft)
         except Exception as error:  # noqa: BLE001
             failures.note(error)
             result = DECLINED

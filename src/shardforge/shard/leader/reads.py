@@ -21,8 +21,8 @@ from shardforge.scheduler.yielding import (
     due,
     each,
     preemptible,
+    run_or_decline,
     run_preemptible,
-    tried,
     yield_now,
     yield_point,
 )
@@ -172,7 +172,7 @@ def run_query(leader: Leader, call: RunQuery) -> QueryRows | ChangeDeclined:
     leader.load.asked(call.prefix)
     requests = leader.load.requests
     try:
-        return tried(leader.leaders.query, call.query)
+        return run_or_decline(leader.leaders.query, call.query)
     except Exception as error:  # noqa: BLE001
         failures.note(error)
         return DECLINED
@@ -185,7 +185,7 @@ def scan_spans(leader: Leader, call: ScanSpans) -> Scanned | Coroutine[Any, Any,
     _admit(leader, call.timestamp)
     if call.rows_max <= SMALL_PAGE_ROWS and not call.remote_filter:
         with suppress(DeclinedError):
-            return tried(_small_page, leader, call)
+            return run_or_decline(_small_page, leader, call)
     return preemptible(_scan_spans(leader, call))
 
 

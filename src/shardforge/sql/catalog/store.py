@@ -292,7 +292,7 @@ class CatalogStore:
 
     # ---- the log ---------------------------------------------------------------------------------
 
-    def is_marked(self) -> bool:
+    def has_pending_ddl(self) -> bool:
         """Whether definitions may be committed that are not installed here. If so, `catch_up` installs them."""
         return self.locks.is_used(CATALOG)
 

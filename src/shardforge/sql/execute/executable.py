@@ -125,7 +125,7 @@ class Executable:
         self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None, begun: Any = None
     ) -> Rows:
         """Run a statement that may have to begin again, to its end. `begun`: the BEGUN of its former plan."""
-        if self._precautions.undoes:
+        if self._precautions.needs_savepoint:
             savepoints = context.session.savepoints
             savepoints.begin(ATTEMPT)
             try:
@@ -135,7 +135,7 @@ class Executable:
         else:
             run, result = await self._attempts(context, params, wanted, planning, begun)
         if run is not None:
-            if run.after or self._precautions.hides:
+            if run.after or self._precautions.hides_own_writes:
                 await run.finish()
             run.memo.clear()  # it may refer to the run, whose files would then wait for the collector
         return result
@@ -163,7 +163,7 @@ class Executable:
         try:
             while True:
                 run = self._run(context, params, planning)
-                if precautions.hides:
+                if precautions.hides_own_writes:
                     run.transaction.writes.hide()
                 if precautions.changes_in_with:
                     run.written = KeySet(run.spools)
@@ -175,7 +175,7 @@ class Executable:
                     result = await (with_changes(work, run) if precautions.keeps_with else work(run))
                 except Restart:
                     run.transaction.begin_statement()
-                    if precautions.undoes:
+                    if precautions.needs_savepoint:
                         await context.session.savepoints.undo_keeping_locks(ATTEMPT)
                     else:
                         begun = run.memo.get(BEGUN)

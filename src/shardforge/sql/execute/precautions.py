@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.execute.rows import acts
+from shardforge.sql.execute.rows import may_write
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.lazy import LazyColumn
 
@@ -20,9 +20,9 @@ class Precautions(NamedTuple):
     """Whether it changes rows and has WITH, whose queries then last to its end."""
     collects: bool
     """Whether a query may begin again, so that it hands out no row before it has all."""
-    hides: bool
+    hides_own_writes: bool
     """Whether it may read after it has written. It reads the tables as they were before."""
-    undoes: bool
+    needs_savepoint: bool
     """Whether it may have written when it begins again."""
     stops: bool
     """Whether a part of it may leave rows of another part untaken."""
@@ -39,19 +39,19 @@ def precautions_for(root: nodes.Node) -> Precautions:
     lockers = [node for node in found if isinstance(node, nodes.LockRows)]
     locks = bool(lockers)
     if in_with:
-        hides = undoes = True
+        hides_own_writes = needs_savepoint = True
     elif isinstance(root, nodes.Merge):
-        hides, undoes = True, locks or acts(root.merged)
+        hides_own_writes, needs_savepoint = True, locks or may_write(root.merged)
     elif isinstance(root, nodes.Modification):
-        hides, undoes = _of_change(root, locks=locks)
+        hides_own_writes, needs_savepoint = _of_change(root, locks=locks)
     else:
-        hides, undoes = False, locks and acts(root)
+        hides_own_writes, needs_savepoint = False, locks and may_write(root)
     root_changes = isinstance(root, nodes.Modification | nodes.Merge)
     stops = any(isinstance(node, nodes.Limit | nodes.Apply | nodes.NestedLoop) for node in found)
     skips = any(node.policy == "skip" for node in lockers)
     resumes = len(lockers) == 1 and not in_with and _below_outputs(root) is lockers[0]
     keeps_with = in_with or (root_changes and any(isinstance(node, nodes.With) for node in found))
-    return Precautions(in_with, keeps_with, locks or in_with, hides, undoes, stops, skips, resumes)
+    return Precautions(in_with, keeps_with, locks or in_with, hides_own_writes, needs_savepoint, stops, skips, resumes)
 
 
 def _below_outputs(node: nodes.Node) -> nodes.Node:
@@ -61,19 +61,19 @@ def _below_outputs(node: nodes.Node) -> nodes.Node:
 
 
 def _of_change(change: nodes.Modification, *, locks: bool) -> tuple[bool, bool]:
-    """(hides, undoes); `locks`: whether its source has FOR UPDATE or its kin."""
+    """(hides_own_writes, needs_savepoint); `locks`: whether its source has FOR UPDATE or its kin."""
     late = [change.returning]
     if not isinstance(change, nodes.Delete):
         late += [tests.values.plan for tests in (change.tests, change.options) if tests is not None]
     if isinstance(change, nodes.Insert):
         late += [values.plan for values in (change.where, change.assigned) if values is not None]
         late += [tests.values.plan for tests in (change.met, change.updated) if tests is not None]
-        undoes = locks and acts(change.statement)
+        needs_savepoint = locks and may_write(change.statement)
     else:
-        undoes = acts(change.source)  # functions of the condition run before the rows are locked
+        needs_savepoint = may_write(change.source)  # functions of the condition run before the rows are locked
     subqueries = [node for plan in late if plan is not None for node in nodes.all_below(plan)]
     lazy = isinstance(change, nodes.Update) and walk.has(change.statement.assignments, LazyColumn)
-    hides = (
+    hides_own_writes = (
         bool(subqueries)
         or lazy
         or any(
@@ -81,4 +81,4 @@ def _of_change(change: nodes.Modification, *, locks: bool) -> tuple[bool, bool]:
             for call in walk.nodes(change.statement)
         )
     )
-    return hides, undoes or any(isinstance(node, nodes.LockRows) for node in subqueries)
+    return hides_own_writes, needs_savepoint or any(isinstance(node, nodes.LockRows) for node in subqueries)

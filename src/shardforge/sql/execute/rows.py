@@ -38,7 +38,7 @@ _ACTING: Final = frozenset({"pg_logical_emit_message", "pg_logical_slot_get_bina
 """Built-in functions whose work a statement that begins again must not do twice."""
 
 
-def acts(values: Any) -> bool:
+def may_write(values: Any) -> bool:
     """Whether a function is called that sees what has been written before it, and may write itself."""
     calls = (node for node in walk.nodes(values) if isinstance(node, tree.Call))
     return any(call.volatile == "v" and (call.proc >= FIRST_USER_OID or call.name in _ACTING) for call in calls)

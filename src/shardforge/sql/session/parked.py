@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 
 from shardforge.scheduler.waiting import settle
-from shardforge.scheduler.yielding import DeclinedError, tried
+from shardforge.scheduler.yielding import DeclinedError, run_or_decline
 from shardforge.sql.session.outcome import Outcome
 
 
@@ -45,7 +45,7 @@ class Parked(ABC):
             self.wake(error)
 
     def resume(self) -> Outcome | None:
-        """Go on after the call, under `tried`. None, or an exception: it takes `wait`."""
+        """Go on after the call, under `run_or_decline`. None, or an exception: it takes `wait`."""
         if self._failure is None:
             self._outcome = self.try_finish()
         return self._outcome
@@ -75,7 +75,7 @@ class Parked(ABC):
         """The rest of the statement, where it may wait; as `wait`."""
         await self.answered()
         try:
-            return tried(self.try_finish)
+            return run_or_decline(self.try_finish)
         except DeclinedError:
             return None
 

@@ -44,7 +44,7 @@ class _ParkedForRow(Parked):
 
     def _plan_stands(self) -> bool:
         session = self._session
-        return not session.instance.catalog.is_marked() and session.has_same_catalog()
+        return not session.instance.catalog.has_pending_ddl() and session.has_same_catalog()
 
 
 class ParkedRead(_ParkedForRow):
@@ -72,7 +72,7 @@ class ParkedRead(_ParkedForRow):
         session, missing = self._session, self._missing
         if session.open_transaction is None and session.instance.catalog.locks.exclusive:
             return None
-        if not self._plan_stands() or not session.coordinator.serves():
+        if not self._plan_stands() or not session.coordinator.holds_lease():
             return None
         rows = self._query.rows_of(missing.context, missing.ctx, missing.key, self._value)
         return selected(self._prepared.columns, rows)

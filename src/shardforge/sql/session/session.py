@@ -367,7 +367,7 @@ class Session(SessionState):
         if executable is None:
             return dispatch.try_run(self, prepared)
         short = executable.short
-        if (short is None and executable.one_row is None) or self.instance.catalog.is_marked():
+        if (short is None and executable.one_row is None) or self.instance.catalog.has_pending_ddl():
             return None
         if self.stale is not None and not self.stale.try_ready():
             return None
@@ -379,7 +379,7 @@ class Session(SessionState):
     def try_run_last(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | Parked | None:
         """As `try_run`, where nothing that can fail comes before `finish_implicit`. So it may commit by itself."""
         one_row = None if prepared.executable is None else prepared.executable.one_row
-        if one_row is not None and self._is_alone(one_row) and not self.instance.catalog.is_marked():
+        if one_row is not None and self._is_alone(one_row) and not self.instance.catalog.has_pending_ddl():
             routed = RoutedChange(self, prepared, one_row, params)
             if self._try_lock_tables(prepared) and routed.find_leader():
                 return routed
@@ -448,7 +448,7 @@ class Session(SessionState):
         if outcome is not None:
             return outcome
         executable = prepared.executable
-        if prepared.kind != "transactionstmt" and self.instance.catalog.is_marked():
+        if prepared.kind != "transactionstmt" and self.instance.catalog.has_pending_ddl():
             await self.instance.catalog.catch_up()
         if executable is None:
             self.routines.bound = None

@@ -285,7 +285,7 @@ class SequenceStore:
     def _next_key(self, serial: bytes) -> tuple[int, bytes] | None:
         """See `NextKey`."""
         sequence, key = unpack(serial, tuple[Sequence, SerialKey])
-        value = self.take(sequence) if self._coordinator.serves() else None
+        value = self.take(sequence) if self._coordinator.holds_lease() else None
         return None if value is None else (value, key_encoder([key.column], key.prefix)((value,)))
 
     async def _on_request(self, sender: int, request: _Request) -> tuple[int, int]:

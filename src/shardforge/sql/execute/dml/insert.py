@@ -24,7 +24,7 @@ from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
 from shardforge.sql.execute.fastpath.row_functions import insert_function
 from shardforge.sql.execute.operators.basic import ValuesScan, spooled
-from shardforge.sql.execute.rows import acts, may_wait
+from shardforge.sql.execute.rows import may_wait, may_write
 from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.plan import nodes
 from shardforge.txn.statement_locks import keep_referenced
@@ -165,8 +165,8 @@ class Insert(TableOperator):
             one.target.id in tables or node.change.within for part in tables.values() for one in part.references
         )
         """Whether a COPY has to end after all its rows: triggers fire, or a row may refer to a later one."""
-        self.acts = acts((node.source, statement.defaults))
-        self._keep_apart = not self.acts and (
+        self.may_write = may_write((node.source, statement.defaults))
+        self._keep_apart = not self.may_write and (
             any(reads_table(node.source, oid) for oid in tables)
             or any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
         )
@@ -175,7 +175,7 @@ class Insert(TableOperator):
             self.one_row = self._maker.one_row(single, self._returning)
         self._statement = statement
         self._lists_rows = all(isinstance(below, _LISTS) for below in nodes.all_below(node.source))
-        self._plain = self._conflict is None and tests == NO_TESTS and not (self.acts or target.fires)
+        self._plain = self._conflict is None and tests == NO_TESTS and not (self.may_write or target.fires)
 
     @cached_property
     def _locks(self) -> InsertLocks | None:
@@ -185,7 +185,7 @@ class Insert(TableOperator):
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were inserted or updated, the RETURNING rows)."""
-        if isinstance(self._source, ValuesScan) and len(self._source) <= (1 if self.acts else BATCH_ROWS):
+        if isinstance(self._source, ValuesScan) and len(self._source) <= (1 if self.may_write else BATCH_ROWS):
             return await self._insert_all(await self._source.all_rows(run), run)
         result = await spooled(_Inserted(self, run, announced=False), run)
         return run.memo[self], result
@@ -310,7 +310,7 @@ class _Inserted(Cursor):
             if batch is None:
                 break
             size = PORTION_ROWS if run.exec.coordinator.is_alone else BATCH_ROWS  # each costs round trips
-            self._portions = chunks(batch, 1 if insert.acts else size)
+            self._portions = chunks(batch, 1 if insert.may_write else size)
         self.close()
         run.memo[insert] = self._count
         if self._announced:
@@ -321,7 +321,7 @@ class _Inserted(Cursor):
         insert, run, self._begun = self._insert, self._run, True
         if self._announced:
             await insert.begin(run)
-        if insert.acts:
+        if insert.may_write:
             run.transaction.writes.hide()
         if insert._keep_apart:
             # Rows that this statement adds must not turn up in what it reads, nor be added again after a Restart.

@@ -28,7 +28,7 @@ from shardforge.sql.execute.fastpath.row_functions import update_function
 from shardforge.sql.execute.operators.basic import spooled
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.operators.scans import TableScanOperator
-from shardforge.sql.execute.rows import acts, may_wait
+from shardforge.sql.execute.rows import may_wait, may_write
 from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spools import KeySet
@@ -241,7 +241,7 @@ class Update(TableOperator):
             (writer.position[attnum], compile_expression(value, layout)) for attnum, value in statement.assignments
         ]
         self._may_wait = may_wait(tuple(value for _, value in statement.assignments))
-        self.acts = self._may_wait and acts(tuple(value for _, value in statement.assignments))
+        self.may_write = self._may_wait and may_write(tuple(value for _, value in statement.assignments))
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
         self._in_portions = (
             statement.returning is None
@@ -272,8 +272,8 @@ class Update(TableOperator):
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
-        in_turn = self.acts or self.updater.in_turn or bool(run.transaction.writes.hidden)
-        if self.acts:
+        in_turn = self.may_write or self.updater.in_turn or bool(run.transaction.writes.hidden)
+        if self.may_write:
             run.transaction.writes.hide()
         elif self._in_portions and not in_turn:
             return await self._source.each(run, self._change_portion), []

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from shardforge.scheduler.yielding import DeclinedError, tried
+from shardforge.scheduler.yielding import DeclinedError, run_or_decline
 from shardforge.sql.execute.context import ExecContext, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
 from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
@@ -53,7 +53,7 @@ class AtOnce:
             return self._tried(Run(context, params, transaction))
         if self._by_key is not None:
             try:
-                return tried(_by_key, self, self._by_key, transaction, context, params)
+                return run_or_decline(_by_key, self, self._by_key, transaction, context, params)
             except DeclinedError:
                 return None
         newest = context.newest
@@ -68,7 +68,9 @@ class AtOnce:
     def _tried(self, run: Run) -> list[Row] | None:
         run.seen_max, run.has_seen = READ_MAX, _decline
         try:
-            rows: list[Row] = tried(_stepped, self._root, run)  # without a snapshot, nobody may commit meanwhile
+            rows: list[Row] = run_or_decline(
+                _stepped, self._root, run
+            )  # without a snapshot, nobody may commit meanwhile
         except DeclinedError:
             if run.seen > ROWS_MAX:
                 self._left_out = LEFT_OUT

@@ -188,7 +188,7 @@ class ChangeByKey(OneRow):
         transaction = context.transaction
         assert transaction is not None, "a statement runs in a transaction"
         if value is None:
-            if not context.coordinator.serves():
+            if not context.coordinator.holds_lease():
                 return None  # DDL that this process has missed may have moved the row (rule R8)
             self.count(context.usage, False, False)
             return []

@@ -24,11 +24,11 @@ from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Rationed, S
 from shardforge.sql.execute.expressions import Function, layout_of
 from shardforge.sql.execute.rows import (
     RowsFunction,
-    acts,
     constant_test,
     filter_function,
     has_effects,
     may_wait,
+    may_write,
     project_function,
     row_function,
 )
@@ -122,7 +122,7 @@ class Change(Operator):
         """The way of a change of one row."""
         self.only_row: AccessReader | None = None
         """The key of an UPDATE that begins by locking one row, and reads no other itself."""
-        self.acts = False
+        self.may_write = False
         """Whether rows are written one by one, as functions that are called for the next ones may look for them."""
 
     @abstractmethod
@@ -154,7 +154,7 @@ class ValuesScan(Operator):
         self.selective = True
         self._rows = [row_function(row, {}) for row in lists]
         waits = may_wait(tuple(lists))
-        self.acts = waits and acts(tuple(lists))
+        self.may_write = waits and may_write(tuple(lists))
         """Whether each row is to be used before the next one is computed."""
         self.has_effects = waits and has_effects(tuple(lists))
         self.single: Sequence[Expression] | None = lists[0] if len(self._rows) == 1 and not waits else None
@@ -186,7 +186,7 @@ class _Values(Cursor):
         values, start = self._values, self._at
         if start >= len(values):
             return None
-        self._at += 1 if values.acts or (self._run.stops and values.has_effects) else BATCH_ROWS
+        self._at += 1 if values.may_write or (self._run.stops and values.has_effects) else BATCH_ROWS
         return values.evaluated(start, self._at, self._run)
 
     def close(self) -> None:
@@ -251,7 +251,7 @@ class Project(Operator):
         super().__init__(columns)
         self._source = source
         waits = may_wait(tuple(outputs))
-        self._acts = waits and acts(tuple(outputs))
+        self._may_write = waits and may_write(tuple(outputs))
         self.has_effects = waits and has_effects(tuple(outputs))
         self._project = project_function(outputs, source.layout)
         passed = [output.column if isinstance(output, ColumnRef) else None for output in outputs]
@@ -281,7 +281,7 @@ class Project(Operator):
         if self._renames:
             return source
         return _Projected(
-            Rationed(source) if self._acts else self.as_needed(source, run), self._project, self._acts, run
+            Rationed(source) if self._may_write else self.as_needed(source, run), self._project, self._may_write, run
         )
 
 

@@ -41,7 +41,7 @@ def prepare_sent(session: SessionState, request: Request, statement: Statement) 
     except QueryError as error:
         if session.stale is not None and error.sqlstate in _UNDEFINED:
             session.stale.check_names()
-        if not session.instance.catalog.is_marked():
+        if not session.instance.catalog.has_pending_ddl():
             raise
     takes_long()
     wait_here(session.instance.catalog.catch_up())  # the client may have seen the definition at another node

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.scheduler.yielding import DeclinedError, begun, tried
+from shardforge.scheduler.yielding import DeclinedError, run_or_decline, run_to_end
 from shardforge.shard.leader.local import Draft
 from shardforge.shard.leader.messages import DECLINED, ChangeDeclined, ChangeMade
 from shardforge.shard.weights import size_of
@@ -169,7 +169,7 @@ class RoutedChange(Parked):
     def try_finish(self) -> Outcome | None:
         """End the transaction of a change that was made."""
         answer = self._answer
-        return begun(self._conclude, answer) if isinstance(answer, ChangeMade) else None
+        return run_to_end(self._conclude, answer) if isinstance(answer, ChangeMade) else None
 
     def _conclude(self, made: ChangeMade) -> Outcome | None:
         assert self._standing is not None, "it has found its leader"
@@ -203,7 +203,9 @@ class RoutedChange(Parked):
         if not is_routed_again:
             standing.declined(self._answer.reason)
         try:
-            again = tried(session.try_run_last if is_routed_again else session.try_run, self._prepared, self._params)
+            again = run_or_decline(
+                session.try_run_last if is_routed_again else session.try_run, self._prepared, self._params
+            )
         except DeclinedError:
             return None
         if isinstance(again, RoutedChange):

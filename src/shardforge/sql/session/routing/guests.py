@@ -80,7 +80,7 @@ class _Guest:
 
 
 class Guests:
-    """The routed statements of one incarnation. Leaders call it under `tried`, and take an exception for a decline."""
+    """Runs other sessions' statements. Leaders call it under `run_or_decline`, and take an exception for a decline."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -124,7 +124,7 @@ class Guests:
     def _check_catalog(self, defined: int, position: int) -> None:
         """Decline unless the sender has the definitions that go with the newest rows (rule R9)."""
         catalog = self._catalog
-        if catalog.is_marked() or not catalog.coordinator.serves():
+        if catalog.has_pending_ddl() or not catalog.coordinator.holds_lease():
             raise DeclinedError
         if position < catalog.defined or catalog.position < defined:
             raise DeclinedError

@@ -88,7 +88,7 @@ class RoutedQuery(Parked):
     def try_finish(self) -> Outcome | None:
         """Make the result, unless its values would be shown by another catalog than they were read by (rule R9)."""
         session, found = self._session, self._found
-        if found is None or not session.has_same_catalog() or not session.coordinator.serves():
+        if found is None or not session.has_same_catalog() or not session.coordinator.holds_lease():
             return None
         if session.open_transaction is None and session.instance.catalog.locks.exclusive:
             return None

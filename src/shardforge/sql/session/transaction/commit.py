@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from shardforge.scheduler.yielding import begun
+from shardforge.scheduler.yielding import run_to_end
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.session.advisory import SessionLocks
@@ -47,7 +47,7 @@ class ParkedCommit(Parked):
 
     def try_finish(self) -> Outcome | None:
         """End the transaction. One that was answered before a majority has it must keep its tables (rule R7)."""
-        return _COMMITTED if self.transaction.committed and begun(self._session.try_conclude) else None
+        return _COMMITTED if self.transaction.committed and run_to_end(self._session.try_conclude) else None
 
     async def finish(self) -> Outcome | None:
         """End the transaction, whatever has become of it."""
@@ -74,7 +74,7 @@ async def decide(instance: Instance, transaction: Transaction, parked: ParkedCom
 
 async def await_decision(instance: Instance, transaction: Transaction | LoneChange) -> None:
     """Give a cancelled commit a moment. Where this process may have been declared dead, the session ends at once."""
-    if not transaction.undecided or not instance.store.coordinator.serves():
+    if not transaction.undecided or not instance.store.coordinator.holds_lease():
         return
     decided: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     transaction.on_end = lambda _: None if decided.done() else decided.set_result(None)
