@@ -171,7 +171,7 @@ async def _plan(text: str, session: Session) -> list[str]:
         return [f"There is no plan without the statement's values and session: {error.message}"]
     if prepared is None or prepared.executable is None:
         return ["This kind of statement has no plan."]
-    session.context_for(prepared)  # it checks the role's rights
+    session.check_privileges(prepared)
     return [visible_types(line, session.catalog, session.search_path) for line in prepared.executable.plan.explain()]
 
 

@@ -373,7 +373,8 @@ class Session(SessionState):
             return None
         params = prepared.arguments(params)
         if short is not None and self._reads_newest() and self.is_fresh(prepared):
-            return self._try_query(prepared, short, self.context_for(prepared), params)
+            self.check_privileges(prepared)
+            return self._try_query(prepared, short, self.statement_context(), params)
         return self._run_within(prepared, executable, params)
 
     def try_run_last(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | Parked | None:
@@ -410,7 +411,8 @@ class Session(SessionState):
         short, one_row = executable.short, executable.one_row
         if one_row is not None and self.read_only:
             return None
-        context = self.context_for(prepared)
+        self.check_privileges(prepared)
+        context = self.statement_context()
         transaction = context.transaction = self.transaction()
         if not self._try_lock_tables(prepared):
             return None
@@ -459,7 +461,8 @@ class Session(SessionState):
                     error.position += prepared.statement.offset
                 raise
         params = prepared.arguments(params)
-        context = self.context_for(prepared)
+        self.check_privileges(prepared)
+        context = self.statement_context()
         stale = self.stale
         if stale is not None:
             stale.check(prepared)

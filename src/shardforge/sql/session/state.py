@@ -75,7 +75,7 @@ class SessionState(Process):
         """The settings that the transaction began with."""
         self._context: ExecContext | None = None
         self._context_version = 0
-        """The version of the catalog at the last `context_for`."""
+        """The version of the catalog at the last `statement_context`."""
         self._catalog_functions: CatalogFunctions | None = None
         self._functions_for: Names | None = None
         self._known_names: Names | None = None
@@ -160,7 +160,7 @@ class SessionState(Process):
         return self.has_same_catalog() and self.is_fresh(prepared)
 
     def has_same_catalog(self) -> bool:
-        """Whether no definition has changed since the last `context_for`."""
+        """Whether no definition has changed since the last `statement_context`."""
         return self._context_version == self.names().version
 
     def refreshed(self, prepared: Prepared) -> Prepared:
@@ -224,11 +224,15 @@ class SessionState(Process):
         context = self._context
         return (self.context() if context is None else context).account()
 
-    def context_for(self, prepared: Prepared) -> ExecContext:
-        """The context that this statement runs with. Raises: 42501 unless the current user may run it."""
+    def check_privileges(self, prepared: Prepared) -> None:
+        """Raises: 42501 unless the current user may run this statement."""
+        access = self.names().access
+        if access is not None:
+            access.check(prepared.needs)
+
+    def statement_context(self) -> ExecContext:
+        """The context for a statement that begins now. `has_same_catalog` compares with the catalog of this moment."""
         names = self.names()
-        if names.access is not None:
-            names.access.check(prepared.needs)
         self.routines.bound = names.catalog.routines if self.overlay is None else None
         self._context_version = names.version
         return self.context(names)

@@ -68,8 +68,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     is_unbound = options.get("generic_plan", False) and len(params) < len(whole.parameter_types)
     if analyzes and is_unbound:
         raise QueryError("EXPLAIN options ANALYZE and GENERIC_PLAN cannot be used together", "22023")
-    if session.access is not None:
-        session.access.check(inner.needs)
+    session.check_privileges(inner)
     if inner.steps is not None:
         lines = _explain_steps(inner)
     elif inner.executable is None:

@@ -243,7 +243,7 @@ def _as_owner(action: Prepared, relation: Table | View, rule: Rule) -> Prepared:
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Carry out the statements that take a statement's place."""
     prepared = session.refreshed(prepared)
-    session.context_for(prepared)  # checks the rights
+    session.check_privileges(prepared)
     count, columns, spools = 0, prepared.columns, session.context().spools()
     rows: Sequence[Row] = []
     try:

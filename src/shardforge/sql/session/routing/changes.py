@@ -54,7 +54,8 @@ class RoutedChange(Parked):
         self._prepared = prepared
         self._change = change
         self._params = params
-        self._context = session.context_for(prepared)
+        session.check_privileges(prepared)
+        self._context = session.statement_context()
         self._ctx = Parameters(self._context, prepared.arguments(params))
         self.position = session.instance.catalog.position
         """The entry of the catalog's log at which its plan is in force."""

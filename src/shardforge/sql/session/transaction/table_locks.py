@@ -43,4 +43,5 @@ async def locked(session: SessionState, prepared: Prepared) -> Prepared:
         if not prepared.has_plan or session.is_current(prepared):
             return prepared
         prepared = session.refreshed(prepared)
-        session.context_for(prepared)  # its functions ask the newer catalog too
+        session.check_privileges(prepared)
+        session.statement_context()  # its functions ask the newer catalog too
